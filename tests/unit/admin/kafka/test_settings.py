@@ -6,7 +6,7 @@ import pytest
 from aquifer_admin import cli
 from aquifer_admin.kafka.clients import create_client
 from aquifer_admin.kafka.settings import ClientSettings, Security
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_rpc.settings import TlsClientSettings
 from confluent_kafka import Producer
 
@@ -181,3 +181,57 @@ def test_wrong_options(capsys, arguments, message):
     out, err = capsys.readouterr()
     assert (out, err.count("\n")) == ("", 1)
     assert message in err
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "auto.register.schemas=false\nuse.latest.version=true\nspecific.avro.reader=true",
+        "zookeeper.connect=a:2181\nzookeeper.ssl.client.enable=true",
+        "schema.registry.ssl.truststore.location=a.jks\nbasic.auth.user.info=${vault:a:b}",
+        "apicurio.registry.auto-register=true\nmax.block.ms=1\nbuffer.memory=1",
+        'billing.greeting="hello" # mine\nbilling.folder=C:\\data\nmy-app.input=a',
+        "topic=orders\nmaxRetries=3\nINPUT_TOPIC=orders\ndb.password=Tr0ub4dor",
+        "security.protocol=PLAINTEXT\nconfluent.monitoring.interceptor.sasl.mechanism=PLAIN",
+    ],
+)
+def test_what_no_client_knows_is_skipped_in_a_file(tmp_path, lines):
+    (file := tmp_path / "client.properties").write_text(f"linger.ms=7\n{lines}\nclient.id=a\n")
+    settings = ClientSettings.read(None, file)
+    assert settings.tuning == {"linger.ms": "7", "client.id": "a"}
+    assert Security(settings.security, None).protocol == "PLAINTEXT"
+
+
+@pytest.mark.parametrize(
+    ("lines", "message"),
+    [
+        ("security_protocol=SSL", "did you mean security.protocol"),
+        ("security.mode=SSL", "security.mode"),
+        ("ssl.verify=true", "ssl.verify"),
+        ("tls.enable=true", "about security"),
+        ("sals.user=alice", "about security"),
+        ("jaas.config=Tr0ub4dor", "about security"),
+        ("security.protocol=PLAINTEXT\npassword=Tr0ub4dor", "about security"),
+        ("spring.kafka.security.protocol=SSL", "about security"),
+        ("producer.sasl.mechanism=PLAIN", "about security"),
+        ("bootstrap.server=a:1", "did you mean bootstrap.servers"),
+        ("bootstrap-servers=a:1", "did you mean bootstrap.servers"),
+        ("billing.folder=C:\\data\\\nsecurity.protocol=SSL", "line 1"),
+    ],
+)
+def test_a_key_about_security_or_the_cluster_is_never_skipped(tmp_path, lines, message):
+    (file := tmp_path / "client.properties").write_text(lines)
+    with pytest.raises(InvalidConfigurationError, match=message) as raised:
+        Security(ClientSettings.read(None, file).security, None)
+    assert "Tr0ub4dor" not in raised.value.message
+
+
+@pytest.mark.parametrize(
+    ("line", "typed"),
+    [("interceptor.classes=a.Encrypt", []), ("partitioner.class=a.B", []), ("", ["lingre.ms=1"])],
+)
+def test_java_code_that_changes_records_and_a_typed_mistake_are_refused(tmp_path, line, typed):
+    (file := tmp_path / "client.properties").write_text(line)
+    tuning = ClientSettings.read(None, file, typed).tuning
+    with pytest.raises(AquiferError, match="No such configuration property"):
+        create_client(Producer, defaults={}, tuning=tuning, required={})

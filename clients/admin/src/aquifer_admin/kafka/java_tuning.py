@@ -1,12 +1,19 @@
 """Translates the properties of Java's admin client, producer and consumer for librdkafka, apart from security.
 
-A key that is not named here is the same in both, or is refused by librdkafka.
+A key that is not named here is the same in both, or is unknown to librdkafka.
 """
 
+import difflib
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.process.config_providers import is_provider_key
+
+BOOTSTRAP: Final = "bootstrap.servers"
+SECURITY_PREFIXES: Final = ("security.", "ssl.", "sasl.")
 NOT_IDEMPOTENT: Final = frozenset({("acks", "0"), ("acks", "1"), ("retries", "0")})
 """With one of these Java's producer turns idempotence off, and librdkafka's would refuse to start."""
 
@@ -15,20 +22,14 @@ _RENAMED: Final = {
     "max.request.size": "message.max.bytes",
 }
 _SOCKET_BUFFERS: Final = ("send.buffer.bytes", "receive.buffer.bytes")
-_JAVA_ONLY: Final = re.compile(
-    r"""
-    default\.api\.timeout\.ms | max\.block\.ms | bootstrap\.resolve\.timeout\.ms
-    | socket\.connection\.setup\.timeout\.max\.ms | metadata\.(max\.idle\.ms|cluster\.check\.enable)
-    | (key|value)\.(de)?serializer | (schema\.registry|basic\.auth|bearer\.auth)\..+
-    | metric\.reporters | metrics\.(num\.samples|recording\.level|sample\.window\.ms) | auto\.include\.jmx\.reporter
-    | buffer\.memory(\.allocation\.strategy)? | compression\.(gzip|lz4|zstd)\.level
-    | partitioner\.(adaptive\.partitioning\.enable|availability\.timeout\.ms|rack\.aware)
-    | exclude\.internal\.topics | internal\.throw\.on\.fetch\.stable\.offset\.unsupported
-    | share\.acquire\.mode | transaction\.two\.phase\.commit\.enable
-    """,
-    re.VERBOSE,
-)
+_IGNORE_KEYS: Final = "partitioner.ignore.keys"
 _JAVA_CODE: Final = ("interceptor.classes", "partitioner.class")
+"""They change what is written, so they are passed on for librdkafka to refuse."""
+_TRANSLATED: Final = frozenset({*_RENAMED, *_SOCKET_BUFFERS, _IGNORE_KEYS, *_JAVA_CODE})
+_SECURITY_WORDS: Final = ("security", "ssl", "tls", "sasl", "jaas", "keystore", "truststore")
+_LOGIN_WORDS: Final = ("username", "password")
+_OTHER_SERVERS: Final = frozenset({"registry", "zookeeper"})
+_NO_PROPERTY: Final = "aquifer.no.such.property"
 _OF_GROUP_MEMBERS: Final = re.compile(
     r"""
     group\.(id|instance\.id|protocol|remote\.assignor) | partition\.assignment\.strategy
@@ -40,14 +41,14 @@ _OF_GROUP_MEMBERS: Final = re.compile(
 
 
 def for_librdkafka(properties: Mapping[str, str]) -> dict[str, str]:
-    """The properties under librdkafka's names, without those that only tune Java's client."""
+    """The properties under librdkafka's names."""
     found = {}
     for key, value in properties.items():
         if key in _SOCKET_BUFFERS:
             found[f"socket.{key}"] = "0" if value == "-1" else value  # the system's default
-        elif key == "partitioner.ignore.keys" and value.lower() in ("true", "false"):
+        elif key == _IGNORE_KEYS and value.lower() in ("true", "false"):
             found |= {"partitioner": "random"} if value.lower() == "true" else {}
-        elif not is_java_only(key) and (value or key not in _JAVA_CODE):
+        elif value or key not in _JAVA_CODE:
             found[_RENAMED.get(key, key)] = value
     if not NOT_IDEMPOTENT.isdisjoint(found.items()):
         found.setdefault("enable.idempotence", "false")
@@ -59,6 +60,52 @@ def without_membership(properties: Mapping[str, str]) -> dict[str, str]:
     return {key: value for key, value in properties.items() if not _OF_GROUP_MEMBERS.fullmatch(key)}
 
 
-def is_java_only(key: str) -> bool:
-    """Whether a property only tunes Java's client, and is skipped."""
-    return bool(_JAVA_ONLY.fullmatch(key))
+def is_unknown(key: str) -> bool:
+    """Whether a property means nothing here, like those of a serializer or of the application itself."""
+    if key == BOOTSTRAP or key.startswith(SECURITY_PREFIXES) or is_provider_key(key):
+        return False
+    return key not in _TRANSLATED and not _librdkafka_knows(key)
+
+
+def without_unknown(properties: Mapping[str, str]) -> dict[str, str]:
+    """Skips what no client here knows, as Kafka's tools do with a file.
+
+    Raises:
+        InvalidConfigurationError: skipping a key could lead to a connection without security, or to another cluster.
+    """
+    known = {key: value for key, value in properties.items() if not is_unknown(key)}
+    for key in properties:
+        if key not in known:
+            _check_harmless(key, names_protocol="security.protocol" in known)
+    return known
+
+
+def _check_harmless(key: str, *, names_protocol: bool) -> None:
+    if difflib.get_close_matches(key, [BOOTSTRAP], cutoff=0.85):
+        raise InvalidConfigurationError(
+            f"the client property {key} is unknown; did you mean {BOOTSTRAP}?"
+        )
+    first, *others = words = re.split(r"[._-]", key)
+    is_ours = first in _LOGIN_WORDS or difflib.get_close_matches(
+        first, _SECURITY_WORDS, cutoff=0.75
+    )
+    # Behind a prefix, the key may be another client's. It is if the file says how this one connects.
+    may_be_ours = not names_protocol and _OTHER_SERVERS.isdisjoint(words)
+    if is_ours or (may_be_ours and not set(others).isdisjoint(_SECURITY_WORDS)):
+        raise InvalidConfigurationError(
+            f"the client property {key} is unknown, and seems to be about security; give it Kafka's"
+            " name, which starts with security., ssl. or sasl., or remove it"
+        )
+
+
+@lru_cache(1024)
+def _librdkafka_knows(key: str) -> bool:
+    """librdkafka has no list of its properties, but names the first one that it lacks. The last one here keeps the client from starting."""
+    # Imported on use: most commands do not need librdkafka.
+    from confluent_kafka import KafkaException, Producer  # noqa: PLC0415
+
+    try:
+        Producer({key: "", _NO_PROPERTY: ""})
+    except (KafkaException, TypeError, ValueError, AttributeError) as error:
+        return "No such configuration property" not in str(error) or _NO_PROPERTY in str(error)
+    raise AssertionError("librdkafka has accepted an unknown property")

@@ -10,9 +10,12 @@ from aquifer_core.formats.log_dir.properties import iter_properties
 from aquifer_core.text._backslashes import drops_backslash, written_parts
 from aquifer_core.text.redaction import quotable
 
+from aquifer_admin.kafka.java_tuning import is_unknown
+
 # Errors name keys, so a stray line of a password or private key must not pass for one.
-_DOTTED_KEY: Final = re.compile(r"[a-z][a-z0-9_]*(\.[a-z0-9_-]+)+|acks|retries", re.I | re.ASCII)
+_DOTTED_KEY: Final = re.compile(r"[a-z][a-z0-9_-]*(\.[a-z0-9_-]+)+|acks|retries", re.I | re.ASCII)
 _WORD_KEY: Final = re.compile(r"[a-z][a-z0-9_]*")
+_OWN_KEY: Final = re.compile(r"[a-z][\w-]*", re.I | re.ASCII)
 _MULTILINE: Final = (".certificates", ".certificate.chain", "keystore.key", ".pem", ".jaas.config")
 
 
@@ -39,10 +42,17 @@ def read_properties(file: Path) -> dict[str, str]:
 def _mistake(key: str, value: str, source: str) -> str | None:
     separator, written = written_parts(source)
     is_dotted = _DOTTED_KEY.fullmatch(key)
-    if not ((is_dotted or _WORD_KEY.fullmatch(key)) if separator else (is_dotted and value)):
+    # The last line of Base64 ends with =, and so has no value.
+    is_word = _WORD_KEY.fullmatch(key) or (
+        _OWN_KEY.fullmatch(key) and separator == "=" and value.strip("= ")
+    )
+    if not ((is_dotted or is_word) if separator else (is_dotted and value)):
         return (
             r"expected key=value; if it continues the line before, end that one with \ and no space"
         )
+    # The value of a skipped key does not matter, unless a backslash makes it swallow the next line.
+    if is_dotted and len(source.splitlines()) == 1 and is_unknown(key.lower()):
+        return None
     unescaped = re.sub(r"\\(u[0-9a-fA-F]{4}|\W)", "_", written)
     if key.lower().endswith(_MULTILINE):
         # Elsewhere, and between quotes, \n and \t are more likely parts of a Windows path or a password.

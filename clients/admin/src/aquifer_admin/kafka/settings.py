@@ -15,12 +15,16 @@ from aquifer_core.text.redaction import quotable
 from aquifer_rpc.process.config_providers import ConfigProviders, is_provider_key
 from aquifer_rpc.settings import TlsClientSettings
 
-from aquifer_admin.kafka.java_tuning import for_librdkafka, is_java_only, without_membership
+from aquifer_admin.kafka.java_tuning import (
+    BOOTSTRAP,
+    SECURITY_PREFIXES,
+    for_librdkafka,
+    without_membership,
+    without_unknown,
+)
 from aquifer_admin.kafka.properties_file import read_properties
 
-_BOOTSTRAP: Final = "bootstrap.servers"
 _PROTOCOL: Final = "security.protocol"
-_SECURITY: Final = ("security.", "ssl.", "sasl.")
 _KEY: Final = re.compile(r"[a-z][a-z0-9_]*(\.[a-z0-9_]+)*")
 _ADDRESS: Final = re.compile(r"(?:\w+://)?(?:\[([\w.:%]+)\]|([\w.-]+)):([0-9]{1,5})", re.ASCII)
 
@@ -55,20 +59,19 @@ class ClientSettings:
         """
         given = _named_once(dict(map(_property, properties or ())))
         saved = without_membership(_named_once(read_properties(file))) if file else {}
-        written = saved | given
+        written = without_unknown(saved) | given
         providers = ConfigProviders(written)
         unused = kafka_security.unused_prefixes(
             providers.resolve(_PROTOCOL, written.get(_PROTOCOL, "SASL_SSL"))
         )
         if bootstrap is not None:
-            written.pop(_BOOTSTRAP, None)
+            written.pop(BOOTSTRAP, None)
         merged = {
             key: providers.resolve(key, value)
             for key, value in written.items()
-            if (key in given or not key.startswith(unused))
-            and not (is_provider_key(key) or is_java_only(key))
+            if (key in given or not key.startswith(unused)) and not is_provider_key(key)
         }
-        servers = merged.pop(_BOOTSTRAP, bootstrap)
+        servers = merged.pop(BOOTSTRAP, bootstrap)
         security = security_of(merged)
         return cls(
             bootstrap=() if servers is None else parse_addresses(servers, option),
@@ -109,7 +112,7 @@ class Security:
 
 def security_of(properties: Mapping[str, str]) -> dict[str, str]:
     """The `security.`, `ssl.` and `sasl.` properties."""
-    return {key: value for key, value in properties.items() if key.startswith(_SECURITY)}
+    return {key: value for key, value in properties.items() if key.startswith(SECURITY_PREFIXES)}
 
 
 def _implied(properties: Mapping[str, str], tls: TlsClientSettings | None, listener: str) -> str:
@@ -126,7 +129,7 @@ def parse_addresses(text: str, option: str = "--bootstrap") -> tuple[Address, ..
         match = _ADDRESS.fullmatch(part)
         if match is None or not 0 < int(match[3]) < 65_536:
             raise InvalidConfigurationError(
-                f"invalid broker address {quotable(part)!r}; {option} and {_BOOTSTRAP} take a"
+                f"invalid broker address {quotable(part)!r}; {option} and {BOOTSTRAP} take a"
                 " comma-separated list of host:port"
             )
         found.append((match[1] or match[2], int(match[3])))
