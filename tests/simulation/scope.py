@@ -31,6 +31,7 @@ LEFT_OUT = {
     "The rules search the bucket for the bytes of records, so it is not encrypted.": "segments rewrap, keys rewrap",
     "They need Kafka's metadata topic, and librdkafka's threads.": "metadata import, metadata export",
     "Each simulated cluster has one store, which is its own and has no S3 protocol to check.": "store adopt, store share, store check",
+    "It only writes local files, and the simulation has no TLS.": "secure",
     "It only dismisses a finding.": "services forget",
     "It only names `trash restore`.": "topics restore",
     "The consumers of the simulated read replicas have no group.": "groups copy",

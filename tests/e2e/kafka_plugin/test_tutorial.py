@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import shutil
 import sys
 import sysconfig
 import time
@@ -92,10 +93,17 @@ async def test_a_running_cluster_gets_to_a_cold_read(
 ):
     storage, metadata, console, unused = (hold_port() for _ in range(4))
     [spec] = kafka.specs()
+    kafka_host, credentials = kafka.bootstrap.rpartition(":")[0], tmp_path / "etc-aquifer"
     tutorial = Tutorial(
         {
             "aquifer.example.com:7100": f"{_SERVICES_HOST}:{storage.number}",
             "aquifer.example.com:7200": f"{_SERVICES_HOST}:{metadata.number}",
+            "aquifer.example.com": _SERVICES_HOST,
+            "kafka.example.com/": f"{kafka_host}/",
+            # Both hosts are this machine, and their files have different names.
+            "aquifer secure": f"aquifer secure --path {credentials}",
+            "/etc/aquifer": str(credentials),
+            "-o kafka": f"-o {os.getuid()}",
             "127.0.0.1:7900": f"{LOOPBACK}:{console.number}",
             "kafka.example.com:9092": kafka.bootstrap,
             "postgresql://aquifer@db.example.com/aquifer": database_dsn,
@@ -136,10 +144,15 @@ async def test_a_running_cluster_gets_to_a_cold_read(
             await tutorial.follow("Start the services", services)
             for name in ("metadata", "storage"):
                 await _until_logged(services.folder / f"{name}.log", "server_started")
+            own_files = services.folder / "secrets/hosts" / kafka_host
+            shutil.copytree(own_files, broker.folder / kafka_host)
+            shutil.rmtree(services.folder / "secrets")
             await tutorial.follow("Add the plugin", broker)
 
         async with Supervisor([spec], data_dir=tmp_path):
             await tutorial.follow("Restart the brokers", services)
+            without_token = "env -u AQUIFER_ADMIN_TOKEN_FILE aquifer trash list 2>&1 || true"
+            assert "UNAUTHENTICATED" in await asyncio.to_thread(services.run, without_token)
             assert len(first_segments()) == 1
             await tutorial.follow("Tier a topic", broker)
             # Kafka names only its first log directory to the plugin, which must find the other.
@@ -152,7 +165,8 @@ async def test_a_running_cluster_gets_to_a_cold_read(
 
             await tutorial.follow("Open the console", services)
             await _until_logged(services.folder / "console.log", "The console is at")
-            async with aiohttp.ClientSession() as http:
+            token = (credentials / "viewer.token").read_text().strip()
+            async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {token}"}) as http:
                 visitor = Visitor(f"http://{LOOPBACK}:{console.number}", http)
                 topics = await visitor.until("/topics", "tiering-demo", "orders")
                 await visitor.until(topics.links("tiering-demo")[0], "Segments")

@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from aquifer_standalone.kept_text import kept_text
+from aquifer_admin.credentials.kept_text import kept_text
 from aquifer_standalone.programs import run_program
 
 WRITES_BOTH = "import sys; print('out', flush=True); print('wrong', file=sys.stderr); sys.exit(3)"

@@ -31,6 +31,7 @@ _PANELS: Final = {
         "keys": "Find and retire encryption keys.",
     },
     "Set up and move in": {
+        "secure": "Write the certificates, identities and settings that secure a list of hosts.",
         "store": "Check, adopt or share the object store.",
         "kafka": "Check an Apache Kafka cluster, count its segments by plugin, or forget it.",
         "link": "Copy topics from a Kafka cluster with their offsets, and take them over.",
@@ -51,7 +52,7 @@ COMMANDS: Final = {name: text for panel in _PANELS.values() for name, text in pa
 """The first paragraph of each one's help. Its module in `commands` has an `app`, which has a help text only if it is a group."""
 _ELSEWHERE: Final = {
     "console": "serve_console",
-    **{name: f"commands.security.{name}" for name in ("access", "acls", "users")},
+    **{name: f"commands.security.{name}" for name in ("access", "acls", "secure", "users")},
 }
 
 

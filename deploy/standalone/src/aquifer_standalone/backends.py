@@ -8,9 +8,8 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_admin.credentials.kept_text import kept_text
 from aquifer_core.errors import InvalidConfigurationError
-
-from aquifer_standalone.kept_text import kept_text
 
 logger = structlog.get_logger(__name__)
 

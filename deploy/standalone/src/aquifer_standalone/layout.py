@@ -7,12 +7,12 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
+from aquifer_admin.credentials.kept_text import replace_private
 from aquifer_broker.config.properties import load_properties
 from aquifer_core.config.text import decode_edited_text
 from aquifer_core.config.topic import is_true
 from aquifer_core.errors import InvalidConfigurationError
 
-from aquifer_standalone.kept_text import replace_private
 from aquifer_standalone.ports import LOOPBACK
 from aquifer_standalone.stack import stable_port
 

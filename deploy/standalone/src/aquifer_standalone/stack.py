@@ -10,6 +10,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final, Self
 
+from aquifer_admin.credentials.kept_text import kept_text
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.metadata_topic import TOPIC_MANAGER
 from aquifer_core.config.topic import is_true
@@ -21,7 +22,6 @@ from aquifer_rpc.tls.contexts import new_context
 
 from aquifer_standalone.backends import Backends, Database, Store
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
-from aquifer_standalone.kept_text import kept_text
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, fixed_ports, hold_ports, release_all
 from aquifer_standalone.process import ChildProcess
 from aquifer_standalone.readiness import grpc_serving, kafka_serving, tcp_open

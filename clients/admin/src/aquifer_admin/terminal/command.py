@@ -37,6 +37,7 @@ TopicIdOption = Annotated[
     str | None,
     typer.Option("--topic-id", metavar="ID", help="Selects the topic when several have its name."),
 ]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 _PANEL = "Connection"
 _ADDRESS = re.compile(r"\[?[\w.:-]+\]?:\d{1,5}")
@@ -83,7 +84,7 @@ def _file(name: str, variable: str, text: str) -> Any:
 
 
 _SHARED: dict[str, tuple[Any, Any]] = {
-    "as_json": (Annotated[bool, typer.Option("--json", help="Print the result as JSON.")], False),
+    "as_json": (JsonOption, False),
     **{role.value: (_addresses(role), default) for role, default in _DEFAULTS.items()},
     "timeout_s": (
         Annotated[
@@ -135,7 +136,7 @@ _CONSENTS = ("yes", "write", "apply")
 _NODES_ONLY = "applies only to broker nodes, and this deployment has none"
 
 
-class _Command(PlainCommand):
+class StrictCommand(PlainCommand):
     """Refuses an option that is given twice with different values, unless it takes a list. Typer would keep the last one."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -206,7 +207,7 @@ def command(
         parameters = [*own, *_parameters(options_given)]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-        app.command(name, hidden=hidden, cls=_Command)(run)
+        app.command(name, hidden=hidden, cls=StrictCommand)(run)
         return function
 
     return register

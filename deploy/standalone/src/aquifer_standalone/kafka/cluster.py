@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from aquifer_admin.credentials.kept_text import kept_text
 from aquifer_core.formats.log_dir.properties import format_properties, parse_properties
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_standalone.kafka.installation import FILES, KafkaInstallation, KafkaUnavailableError
 from aquifer_standalone.kafka.ready import broker_serving
-from aquifer_standalone.kept_text import kept_text
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, hold_ports
 from aquifer_standalone.programs import run_program
 from aquifer_standalone.spec import ProcessSpec

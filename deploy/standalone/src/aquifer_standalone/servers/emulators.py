@@ -9,11 +9,11 @@ from contextlib import closing
 from pathlib import Path
 from typing import ClassVar, Final
 
+from aquifer_admin.credentials.kept_text import kept_text
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
 from aquifer_storage.adapters.cloud.store import PAGE_OBJECTS, cloud_client
 
-from aquifer_standalone.kept_text import kept_text
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, hold_port
 from aquifer_standalone.spec import ProcessSpec
 

@@ -8,10 +8,10 @@ from functools import partial
 from pathlib import Path
 
 import psycopg
+from aquifer_admin.credentials.kept_text import kept_text, write_private
 from aquifer_core.errors import UnavailableError
 from psycopg import sql
 
-from aquifer_standalone.kept_text import kept_text, write_private
 from aquifer_standalone.life import launcher_argv
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort
 from aquifer_standalone.programs import run_program

@@ -9,12 +9,13 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from aquifer_admin.credentials.certificates import create_ca, issue, without_key
+from aquifer_admin.credentials.hosts import LOOPBACK_HOSTS
+from aquifer_admin.credentials.kept_text import write_private
 from aquifer_core.errors import InvalidConfigurationError
 
-from aquifer_standalone.kept_text import write_private
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, hold_ports
 from aquifer_standalone.readiness import S3Target, s3_writable
-from aquifer_standalone.security.certificates import create_ca, issue, without_key
 from aquifer_standalone.spec import ProcessSpec
 
 # Every listener: the relay that clients use, and those of the server, by the options that name their ports.
@@ -158,7 +159,7 @@ class EmbeddedS3:
         write_private(self._identities_file, json.dumps({"identities": [identity]}))
         authority = create_ca()
         write_private(self._ca_file, without_key(authority))
-        write_private(self._certificate_file, issue(authority, self._name, server=True))
+        write_private(self._certificate_file, issue(authority, self._name, LOOPBACK_HOSTS))
 
 
 def _weed() -> Path:

@@ -1,10 +1,16 @@
-"""Generated passwords and ids, persisted in the data directory."""
+"""Generated keys, passwords and ids, in files that only their owner can read."""
 
 import os
+import secrets
 from collections.abc import Callable
 from pathlib import Path
 
 from aquifer_core.config.text import decode_edited_text
+
+
+def new_secret() -> str:
+    """A random token or password."""
+    return secrets.token_hex(32)
 
 
 def kept_text(file: Path, make: Callable[[], str]) -> str:
@@ -34,3 +40,5 @@ def write_private(file: Path, text: str) -> None:
         os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8"
     ) as handle:
         handle.write(text)
+        handle.flush()
+        os.fsync(handle.fileno())

@@ -1,0 +1,1 @@
+"""Certificates, identities and the settings that use them, for `aquifer secure` and the standalone cluster."""

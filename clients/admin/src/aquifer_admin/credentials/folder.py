@@ -1,0 +1,164 @@
+"""The folder of `aquifer secure`: the cluster's secrets, its list of hosts, and a folder for each host."""
+
+import fcntl
+import json
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from aquifer_core.config.text import parse_edited_json
+from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.text.redaction import quotable
+
+from aquifer_admin.credentials import certificates
+from aquifer_admin.credentials.authority import FILES, Authority, common_name
+from aquifer_admin.credentials.host_files import HOST_FILES, SERVERS, HostFiles, pem_file
+from aquifer_admin.credentials.hosts import Host, Hosts, Part
+from aquifer_admin.credentials.kept_text import replace_private
+from aquifer_admin.output.errors import UsageError
+
+DEFAULT_PATH: Final = PurePosixPath("/etc/aquifer")
+
+_RECORD: Final = "hosts.json"
+_HOSTS: Final = "hosts"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostFolder:
+    """The folder of one host.
+
+    Attributes:
+        changed: the files that this run has written, which the host does not have yet.
+        expires: when the first of its certificates expires.
+    """
+
+    host: str
+    folder: Path
+    parts: tuple[Part, ...]
+    changed: tuple[str, ...]
+    expires: datetime
+
+
+def parse_path(text: str) -> PurePosixPath:
+    """Parses `--path`; raises `UsageError`. Kafka would read `${` as a placeholder, and has no escape for it."""
+    if not text.startswith("/") or not text.isprintable() or "${" in text:
+        raise UsageError(
+            f"invalid path {quotable(text)!r}; --path takes an absolute path, without control characters or ${{"
+        )
+    return PurePosixPath(text)
+
+
+def write_folders(
+    folder: Path,
+    added: Hosts,
+    *,
+    removed: Sequence[str] = (),
+    path: PurePosixPath | None = None,
+    renew: bool = False,
+) -> tuple[PurePosixPath, list[HostFolder]]:
+    """Creates or updates the folder, and returns where hosts keep theirs, and those folders.
+
+    It is safe to repeat and to interrupt. It replaces no secret, except the hosts' keys with `renew`.
+
+    Raises:
+        UsageError: the hosts are not a cluster. Nothing has changed.
+        InvalidConfigurationError: the folder is another program's, is damaged, or cannot be written.
+    """
+    try:
+        if not folder.exists():
+            Hosts.parse({}).changed(added, removed)  # A refusal leaves no empty folder behind.
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with _locked(folder):
+            known, known_path = _read_record(folder)
+            hosts, path = known.changed(added, removed), path or known_path
+            files = HostFiles(authority=Authority.open(folder), hosts=hosts, path=path)
+            lists = {part: [host.address() for host in hosts.by_part[part]] for part in Part}
+            _update(folder / _RECORD, json.dumps({"path": str(path), **lists}, indent=2) + "\n")
+            (folder / _HOSTS).mkdir(mode=0o700, exist_ok=True)
+            return path, [
+                _write_host(folder / _HOSTS, files, parts, renew=renew)
+                for parts in hosts.by_name().values()
+            ]
+    except OSError as error:
+        raise InvalidConfigurationError(
+            f"{error.filename or folder}: {error.strerror}; correct that, and repeat the command"
+        ) from None
+    except ValueError as error:
+        raise InvalidConfigurationError(str(error)) from None
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    """Two first runs at once would each create a CA."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise InvalidConfigurationError(
+                f"another command is writing to {folder}; repeat this one when it has finished"
+            ) from None
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _read_record(folder: Path) -> tuple[Hosts, PurePosixPath]:
+    """The record is written after the secrets and before any host's folder, so without it no secret is in use."""
+    record = folder / _RECORD
+    names = {entry.name for entry in folder.iterdir()}
+    if _RECORD not in names:
+        # An interrupted first run leaves the first few of its files, and perhaps half of the next.
+        found = names - {f"{name}.new" for name in (*FILES, _RECORD)}
+        if found != set(FILES[: len(found)]):
+            raise InvalidConfigurationError(
+                f"{folder} has other files, and no {_RECORD}; name a new or empty folder, or restore that file"
+            )
+        return Hosts.parse({}), DEFAULT_PATH
+    if missing := [name for name in FILES if name not in names]:
+        raise InvalidConfigurationError(
+            f"{folder / missing[0]} is missing, and a new one would not match what the hosts have;"
+            " put it back, or start a new folder for all hosts"
+        )
+    try:
+        saved = parse_edited_json(record.read_bytes())
+        lists = {part: [",".join(saved[part])] if saved[part] != [] else [] for part in Part}
+        return Hosts.parse(lists), parse_path(saved["path"])
+    except (ValueError, TypeError, KeyError, AttributeError, UsageError):
+        raise InvalidConfigurationError(f"{record} is damaged; restore it") from None
+
+
+def _write_host(
+    parent: Path, files: HostFiles, parts: Mapping[Part, Host], *, renew: bool
+) -> HostFolder:
+    machine = next(iter(parts.values()))
+    folder, ca = parent / machine.folder_name, files.authority.ca
+    folder.mkdir(exist_ok=True)
+    texts: dict[str, str] = {}
+    for part, host in parts.items():
+        file = folder / pem_file(part)
+        pem = file.read_text(errors="replace") if file.exists() else ""
+        if renew or not certificates.is_issued_by(pem, ca):
+            pem = certificates.issue(ca, common_name(part), [host] if part in SERVERS else [])
+        texts |= {file.name: pem} | files.of(part, host)
+    for name in HOST_FILES - texts.keys():  # of a part that the host no longer runs
+        (folder / name).unlink(missing_ok=True)
+    return HostFolder(
+        host=machine.name,
+        folder=folder,
+        parts=tuple(parts),
+        changed=tuple(name for name, text in texts.items() if _update(folder / name, text)),
+        expires=min(certificates.expiry(texts[pem_file(part)]) for part in parts),
+    )
+
+
+def _update(file: Path, text: str) -> bool:
+    """Writes a file unless it has this text already, and returns whether it did."""
+    if file.exists() and file.read_bytes() == text.encode():
+        return False
+    replace_private(file, text)
+    return True
