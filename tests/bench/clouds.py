@@ -118,7 +118,11 @@ async def _storage(emulator, folder):
     spec = ProcessSpec(
         name="storage",
         argv=(sys.executable, "-m", "aquifer_storage"),
-        env={"AQUIFER_STORAGE_GRPC__LISTEN": address, **emulator.storage_environment()},
+        env={
+            "AQUIFER_STORAGE_GRPC__LISTEN": address,
+            "AQUIFER_STORAGE_METADATA__ENDPOINTS": "none",
+            **emulator.storage_environment(),
+        },
         cwd=folder,
         readiness=lambda: grpc_serving(address),
         depends_on=("emulator",),

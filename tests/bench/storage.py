@@ -302,6 +302,7 @@ async def _running(folder: Path, **further: str) -> AsyncIterator[tuple[_Service
     async with TraceCollector() as collector:
         environment = {
             "GRPC__LISTEN": address,
+            "METADATA__ENDPOINTS": "none",
             "S3__ENDPOINT": s3.target.endpoint,
             "S3__ACCESS_KEY": s3.target.access_key,
             "S3__SECRET_KEY": s3.target.secret_key,

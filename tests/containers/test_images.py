@@ -12,12 +12,13 @@ from fixtures.programs import require_program
 _PEERS = ("STORAGE__ENDPOINTS=storage:7100", "METADATA__ENDPOINTS=metadata:7200")
 _OPTIONS = {
     "storage": [
-        f"--env=AQUIFER_STORAGE_S3__{each}"
+        f"--env=AQUIFER_STORAGE_{each}"
         for each in (
-            "ENDPOINT=http://minio:9000",
-            "BUCKET=bucket",
-            "ACCESS_KEY=key",
-            "SECRET_KEY=key",
+            "METADATA__ENDPOINTS=metadata:7200",
+            "S3__ENDPOINT=http://minio:9000",
+            "S3__BUCKET=bucket",
+            "S3__ACCESS_KEY=key",
+            "S3__SECRET_KEY=key",
         )
     ],
     "metadata": ["--env=AQUIFER_METADATA_DATABASE__DSN=postgresql://postgres/aquifer"],

@@ -99,7 +99,7 @@ class Cluster:
         self.database = Server(world.root / f"{database}-{self.is_source:d}")
         self.processes, self.ready, self.stalled, self.failures = {}, set(), [], []
         self.down, self._store_faults = [], store_faults
-        self.options = {"metadata": {}, "manager": {}}
+        self.options = {"metadata": {}, "storage": {}, "manager": {}}
         """Further settings of those services, or of a broker."""
         for role in roles if layout.has_names else ():
             world.names[f"{role}.test"] = [self.hosts[role + each] for each in suffixes]
@@ -234,7 +234,11 @@ class Cluster:
             return metadata.running_server(settings)
         if role_of(name) == "storage":
             return storage.running_server(
-                StorageSettings(**common, metadata=to_metadata, copying=_SWEEPING),
+                StorageSettings(
+                    **common,
+                    **{"metadata": to_metadata} | self.options["storage"],
+                    copying=_SWEEPING,
+                ),
                 open_store=lambda: Store(self.bucket, self._store_faults),
             )
         to_storage, defaults = {"endpoints": self.endpoints("storage")}, ManagerSettings()

@@ -6,7 +6,16 @@ import random
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
-from simulation.families import clocks, kafka, limits, local_copies, promotions, readers, requests
+from simulation.families import (
+    clocks,
+    kafka,
+    limits,
+    local_copies,
+    promotions,
+    readers,
+    requests,
+    safeguards,
+)
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
@@ -267,6 +276,9 @@ def _sample(chance):
     yield scenario("disks+dns/cuts/storage.from.store,broker.to.all-manager")
     yield scenario("stateless+zones/cuts/broker.and.broker,zone.with-clients")
     yield kafka.sample()
+    yield scenario(
+        "stateless/merged/forget_metadata_address,delete_records,try_server_side_encryption"
+    )
 
 
 _ENUMERATION = {
@@ -281,6 +293,7 @@ _ENUMERATION = {
     "clocks": clocks.plans,
     "local-copies": local_copies.plans,
     "requests": requests.plans,
+    "safeguards": safeguards.plans,
     "promotions": promotions.plans,
     "rare-events": _rare_events,
     "kafka": kafka.plans,

@@ -4,7 +4,7 @@ A test fails for one that is missing here, and the enumeration fails if it does 
 """
 
 SIMULATED = """
-produce, consume, rebalance, scrub, topics create, topics delete, topics alter, trash restore, trash empty, partitions run-task,
+produce, consume, rebalance, scrub, topics create, topics delete, topics alter, trash restore, trash empty, store waive, partitions run-task,
 partitions pause, partitions resume, groups reset, transactions abort, transactions commit, brokers drain, brokers remove,
 link create, link alter, link catch-up, link promote, link unfence, link delete, access confirm, metadata rebuild, metadata confirm, kafka forget,
 PRODUCE, OFFSET_COMMIT, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CREATE_TOPICS, DELETE_TOPICS, DELETE_RECORDS,

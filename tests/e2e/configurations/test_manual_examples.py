@@ -106,7 +106,7 @@ def started_cluster(tmp_path_factory, s3_server, new_bucket, postgres_dsn):
         site.shared = {port: site.address(name, 1) for name, port in SERVICE_PORTS.items()}
         store = {
             f"AQUIFER_STORAGE_S3__{key}": "" for key in ("ENDPOINT", "ACCESS_KEY", "SECRET_KEY")
-        }
+        } | {"AQUIFER_STORAGE_METADATA__ENDPOINTS": "127.0.0.1:7200"}
         secured = last_example("docs/secure/kafka-security.md", "broker")
         for spec in (
             service(site, "metadata", _DSN),
@@ -148,7 +148,14 @@ async def test_a_broker_starts(member, example):
 async def test_a_service_starts(member, example):
     assert example.command == (example.kind,)
     variables = {name: value.replace("...", "example") for name, value in example.settings.items()}
-    async with member.started(service(member, example.kind.removeprefix("aquifer-"), variables)):
+    specs = []
+    if (
+        example.kind == "aquifer-storage"
+    ):  # The cluster's metadata service is bound to another store.
+        specs.append(service(member, "metadata", _DSN))
+        member.shared[SERVICE_PORTS["metadata"]] = member.address("metadata", 1)
+    specs.append(service(member, example.kind.removeprefix("aquifer-"), variables))
+    async with member.started(*specs):
         pass
 
 

@@ -62,6 +62,7 @@ async def running(s3: S3Endpoint, bucket: str, **settings: str) -> AsyncIterator
         number = port.number
     environment = {
         "GRPC__LISTEN": f"127.0.0.1:{number}",
+        "METADATA__ENDPOINTS": "none",
         "S3__ENDPOINT": s3.endpoint,
         "S3__BUCKET": bucket,
         "S3__ACCESS_KEY": s3.access_key,

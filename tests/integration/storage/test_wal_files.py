@@ -251,7 +251,7 @@ async def test_an_encrypted_file_needs_its_key(on_disk, tmp_path):
     async with wal_store(**on_disk, encryption={"key_ring_file": ring.path}) as store:
         await store.put(FILE, SECTIONS)
     assert b"record" not in stored_path(tmp_path).read_bytes()
-    async with wal_store(**on_disk) as store:
+    async with wal_store(**on_disk, read_only=True) as store:
         assert await store.partitions(FILE) == (A, B)
         with pytest.raises(PreconditionError, match="no key ring"):
             await store.read(FILE, 0, 12)

@@ -47,7 +47,6 @@ def test_misspelt_and_impossible_settings_stop_the_start(
 @pytest.mark.parametrize(
     ("settings", "named"),
     [
-        ({"S3__CA_FILE": "/etc/ca.pem"}, "ca_file needs TLS"),
         ({"S3__SECURE": "true", "S3__ENDPOINT": "http://store:9000"}, "secure contradicts"),
         (
             {"COPYING__TIMEOUT_S": "3600", "COPYING__SWEEP_UPLOADS_AFTER_S": "3599"},

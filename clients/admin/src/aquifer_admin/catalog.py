@@ -32,7 +32,7 @@ _PANELS: Final = {
     },
     "Set up and move in": {
         "secure": "Write the certificates, identities and settings that secure a list of hosts.",
-        "store": "Check, adopt or share the object store.",
+        "store": "Check, adopt or share the object store, or waive a safeguard.",
         "kafka": "Check an Apache Kafka cluster, count its segments by plugin, or forget it.",
         "link": "Copy topics from a Kafka cluster with their offsets, and take them over.",
     },

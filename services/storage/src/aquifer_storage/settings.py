@@ -11,6 +11,8 @@ from aquifer_storage.domain.options import CHUNK_BYTES, MIB
 from aquifer_storage.domain.transform.zstd_codec import DEFAULT_LEVEL, MAX_LEVEL, NO_CODEC, ZSTD
 
 PREFIX: Final = "AQUIFER_STORAGE_"
+ALONE: Final = "none"
+"""Stands for the metadata service's addresses if there is no such service."""
 
 
 class Backend(StrEnum):
@@ -33,7 +35,7 @@ class S3Settings(Group):
     """The S3 store."""
 
     endpoint: str = "127.0.0.1:9000"
-    """Address as host:port, or as a URL."""
+    """URL, or host:port. That is reached with TLS unless it is loopback."""
     bucket: str = "aquifer"
     """Bucket for the segments."""
     access_key: str = "aquifer"
@@ -43,7 +45,7 @@ class S3Settings(Group):
     region: str = "us-east-1"
     """Region of the bucket. If unset, an AWS endpoint names it, or else `AWS_REGION` or `AWS_DEFAULT_REGION` unless the provider is `static`."""
     secure: bool = False
-    """Uses TLS even if the endpoint does not start with https://."""
+    """Uses TLS even for an endpoint on loopback."""
     ca_file: Path | None = None
     """PEM CA certificates to trust, reloaded on change; unset: certifi's roots."""
     credentials_file: Path | None = None
@@ -78,10 +80,7 @@ class S3Settings(Group):
     """How long a request is retried while the store is unavailable."""
 
     @model_validator(mode="after")
-    def _files_are_used(self) -> Self:
-        is_tls = self.secure or self.endpoint.startswith("https://")
-        if self.ca_file is not None and not is_tls:
-            raise ValueError("ca_file needs TLS: set secure, or begin the endpoint with https://")
+    def _scheme_fits(self) -> Self:
         if self.secure and self.endpoint.startswith("http://"):
             raise ValueError("secure contradicts an endpoint that begins with http://")
         return self
@@ -239,11 +238,11 @@ class MetadataLinkSettings(Group):
     """The metadata service that describes this store."""
 
     endpoints: str = ""
-    """Comma-separated host:port addresses. Without them, the service detects no wrong bucket or second database, and finishes no stalled deletions."""
+    """Comma-separated host:port addresses; required. With `none` the service runs alone: it has no trash, detects no wrong bucket or second database, and finishes no stalled deletions."""
     client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """gRPC client settings."""
     interval_s: PositiveFloat = 5.0
-    """Interval between checks for a wrong bucket, a second database and stalled deletions."""
+    """Interval between checks for a wrong bucket, a missing safeguard, a second database and stalled deletions."""
     deletion_stalled_after_s: PositiveFloat = 10.0
     """Age at which this service finishes a segment deletion that Apache Kafka started."""
 

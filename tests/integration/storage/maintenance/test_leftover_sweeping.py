@@ -11,7 +11,7 @@ from aquifer_core.errors import ConcurrentUpdateError, DeadlineExceededError, In
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
-from aquifer_storage.app import leftover_sweeping
+from aquifer_storage.app.loops import leftover_sweeping
 from aquifer_storage.domain.limits.work_limits import WorkLimits
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.manifest.codec import LARGEST_MARK_BYTES, encode_abandoned

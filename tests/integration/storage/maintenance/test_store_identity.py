@@ -66,7 +66,24 @@ async def test_another_bucket_or_prefix_is_refused(services, tmp_path, wrong, fi
     assert services.files() == before
     async with services.storage() as storage:
         await storage.delete_log_segment_data(segment)
-    assert services.files() == [tmp_path / f"store/_aquifer/{n}.json" for n in ("places", "store")]
+    assert services.files() == [
+        tmp_path / f"store/_aquifer/{n}.json" for n in ("places", "safeguards", "store")
+    ]
+
+
+async def test_a_trash_is_promised_only_once_storage_has_used_the_metadata_service(services):
+    async with services.storage(endpoints="none"):
+        assert "Deleted segments do not" in " ".join(
+            (await services.admin.run("trash", "list")).out.split()
+        )
+    async with services.storage() as storage:
+        await services.tier(storage)
+        assert "Deleted segments do not" not in " ".join(
+            (await services.admin.run("trash", "list")).out.split()
+        )
+    with pytest.raises(InvalidConfigurationError, match="deletions skip the trash"):
+        async with services.storage(endpoints="none"):
+            pass
 
 
 @pytest.mark.parametrize(

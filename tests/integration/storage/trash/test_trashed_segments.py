@@ -17,7 +17,7 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.convert import tip_from_pb
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
-from aquifer_storage.app import leftover_sweeping
+from aquifer_storage.app.loops import leftover_sweeping
 from aquifer_storage.domain.limits.work_limits import WorkLimits
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper

@@ -3,6 +3,7 @@
 from typing import Annotated
 
 import typer
+from aquifer_core.cluster_metadata.store_binding import Safeguard
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
 
@@ -10,12 +11,21 @@ from aquifer_admin.output import documents
 from aquifer_admin.services.connection import Session
 from aquifer_admin.store.binding import Adoption, adopt_store, share_store
 from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.prompts import YesOption, confirm
 from aquifer_admin.terminal.render import Column, Report, progress_by_count, table
 
-app = typer.Typer(help="Check, adopt or share the object store.", no_args_is_help=True)
+app = typer.Typer(
+    help="Check, adopt or share the object store, or waive a safeguard.", no_args_is_help=True
+)
 
 # Added to --timeout for the whole set of checks, because the store may be slow.
 _SUITE_S = 600.0
+
+_WITHOUT = {
+    Safeguard.KEY_RING: "A service without a key ring writes plain text, and cannot read what is encrypted.",
+    Safeguard.SSE: "A service without that setting leaves the encryption to the bucket's default.",
+    Safeguard.METADATA: "A service without a metadata service deletes segments for good, and accepts a wrong bucket.",
+}
 
 _CHECK = (
     Column(key="check", header="CHECK"),
@@ -84,6 +94,25 @@ async def share(session: Session) -> Report:
     return Report(
         document={"cluster_id": owner.cluster_id, "changed": owner.is_new},
         body=f"Cluster {owner.cluster_id} {result}.",
+    )
+
+
+@command(app, "waive")
+async def waive(
+    session: Session,
+    safeguard: Annotated[
+        Safeguard, typer.Argument(metavar="SAFEGUARD", help="key-ring, sse or metadata.")
+    ],
+    yes: YesOption = False,
+) -> Report:
+    """Let storage services without a key ring, server-side encryption or a metadata service change a store that has had it."""
+    effect = _WITHOUT[safeguard]
+    if not yes:
+        confirm(f"Waive {safeguard}?", effect)
+    waived = await session.storage.waive_safeguard(safeguard=safeguard)
+    return Report(
+        document={"safeguard": safeguard, "changed": waived.was_required},
+        body=f"The store does not require {safeguard} until a storage service starts with it again. {effect}",
     )
 
 

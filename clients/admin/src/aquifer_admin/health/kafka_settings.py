@@ -233,7 +233,7 @@ async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list
 def _unverified_store() -> Finding:
     return _warning(
         "storage",
-        "the storage service would not notice a wrong bucket, nor finish a deletion whose broker is lost",
+        "the storage service keeps no trash, and would not notice a wrong bucket, nor finish a deletion whose broker is lost",
         "set `AQUIFER_STORAGE_METADATA__ENDPOINTS=HOST:7200` for it",
     )
 

@@ -57,6 +57,7 @@ class Storage(Peer):
         self.rewrap_segment = Unary(self, stub.RewrapSegment, pb.RewrapSegmentRequest)
         self.warm_segment = Stream(self, stub.WarmSegment, pb.WarmSegmentRequest)
         self.check_store = Stream(self, stub.CheckStore, pb.CheckStoreRequest)
+        self.waive_safeguard = Unary(self, stub.WaiveSafeguard, pb.WaiveSafeguardRequest)
         self.get_capabilities = Unary(self, stub.GetCapabilities, pb.GetCapabilitiesRequest)
         self.list_key_references = Stream(self, stub.ListKeyReferences, pb.ListKeyReferencesRequest)
 

@@ -107,6 +107,11 @@ class Trash:
 
 def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
     """Returns a sentence that says how long deletions can be undone."""
+    if state.grace_ms and state.lacks_storage:
+        return (
+            f"Deleted topics stay in the trash for {as_duration(state.grace_ms)}. Deleted segments do not,"
+            " because no storage service has this metadata service in AQUIFER_STORAGE_METADATA__ENDPOINTS."
+        )
     if state.grace_ms:
         return (
             f"Deleted topics, and the deleted records of tiered and diskless topics, stay in the trash for {as_duration(state.grace_ms)}."

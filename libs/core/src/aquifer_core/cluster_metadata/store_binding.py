@@ -1,6 +1,7 @@
 """The link between metadata and the object store that it describes."""
 
 from dataclasses import dataclass
+from enum import StrEnum
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,3 +44,11 @@ class SegmentOwner:
     external: bool = False
     restored_for: str = ""
     restored_from: str = ""
+
+
+class Safeguard(StrEnum):
+    """What every process that changes a store must have, once one of them has had it."""
+
+    KEY_RING = "key-ring"
+    SSE = "sse"
+    METADATA = "metadata"

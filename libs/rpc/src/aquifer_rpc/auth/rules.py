@@ -65,6 +65,7 @@ _SERVICES: Final = {
         "RewrapSegment": Rule(_OPERATOR, audited=True),
         "WarmSegment": Rule(_OPERATOR, audited=True),
         "CheckStore": Rule(_OPERATOR, audited=True),
+        "WaiveSafeguard": Rule(_OPERATOR, audited=True),
         "GetCapabilities": Rule(_ALL),
         "ListKeyReferences": Rule(_OPERATOR | _VIEWER),
     },

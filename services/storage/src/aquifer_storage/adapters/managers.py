@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 
 from aquifer_core._properties import Properties
+from aquifer_core.cluster_metadata.store_binding import Safeguard
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
@@ -22,6 +23,7 @@ from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.options import StorageOptions
+from aquifer_storage.domain.ownership.safeguards import Safeguards
 from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.remote_storage import RemoteStorage
 
@@ -57,12 +59,16 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         ring = FileKeyRing(Path(ring_file)) if ring_file else None
         if ring is not None:
             await ring.check()
+        safeguards = {Safeguard.KEY_RING} if ring else set()
+        if isinstance(objects, S3ObjectStore) and properties.text("s3.sse", "none") != "none":
+            safeguards.add(Safeguard.SSE)
         self._configured = RemoteStorage(
             objects,
             options=options,
             key_prefix=key_prefix,
             writer_version=__version__,
             key_ring=ring,
+            safeguards=Safeguards(objects, key_prefix, safeguards),
             speed=objects.speed if isinstance(objects, S3ObjectStore) else None,
             claim_uploads=isinstance(objects, S3ObjectStore),
         )
@@ -128,7 +134,7 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
 class S3RemoteStorageManager(PluggedRemoteStorageManager):
     """Segments in an S3 bucket.
 
-    Properties: `s3.endpoint` (host:port or a URL), `s3.bucket`, `s3.access.key` and `s3.secret.key` or `s3.credentials.file`
+    Properties: `s3.endpoint` (a URL, or host:port, which means TLS unless it is loopback), `s3.bucket`, `s3.access.key` and `s3.secret.key` or `s3.credentials.file`
     (as AWS tools share it, read again when it changes), `s3.region` (that of an AWS endpoint, else us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (32), `s3.ca.file`, `s3.retry.timeout.ms` (20000),
     `s3.credentials.provider` (static), `s3.credentials.endpoint`, `s3.sse` (none), `s3.sse.kms.key.id`, and
     the common ones.

@@ -27,6 +27,7 @@ from aquifer_storage.domain.manifest.index_bundle import index_bytes
 from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions
+from aquifer_storage.domain.ownership.safeguards import Safeguards
 from aquifer_storage.domain.ports import HeldChunks, KeyRing, ObjectStore
 from aquifer_storage.domain.read.chunk_reader import ChunkReader
 from aquifer_storage.domain.read.chunk_tables import ChunkTables
@@ -63,6 +64,7 @@ class RemoteStorage(RemoteStorageManager):
         limits: WorkLimits | None = None,
         claim_uploads: bool = False,
         identity: StoreIdentity | None = None,
+        safeguards: Safeguards | None = None,
         speed: StoreSpeed | None = None,
         trash: TrashIntake | None = None,
         deleting: ObjectStore | None = None,
@@ -80,6 +82,7 @@ class RemoteStorage(RemoteStorageManager):
         self.options = options
         self._manifests = ManifestStore(objects, keys, options.manifest_cache_bytes)
         self.identity = identity
+        self.safeguards = safeguards
         self._threads = CpuThreads(options.cpu_threads)
         self._transforms = SegmentTransforms(key_ring, options)
         self.trash_keys = TrashKeys(objects, keys, self._transforms)
@@ -126,9 +129,17 @@ class RemoteStorage(RemoteStorageManager):
         return self._transforms.encryption
 
     async def require_identity(self) -> None:
-        """Raises unless the store may be changed; see `StoreIdentity.require`."""
+        """Raises unless the store may be changed; see `StoreIdentity.require` and `Safeguards.require`."""
         if self.identity is not None:
             await self.identity.require()
+        if self.safeguards is not None:
+            await self.safeguards.require()
+
+    @property
+    def refusal(self) -> str | None:
+        """Cause and remedy, if the store is known not to be changeable by this process."""
+        guards = filter(None, (self.identity, self.safeguards))
+        return next(filter(None, (guard.refusal for guard in guards)), None)
 
     async def require_store(self) -> None:
         """Raises unless this is the store that metadata describes. A rebuild's listings need that; see `StoreIdentity.require_store`."""

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceServicer
-from aquifer_core.cluster_metadata.store_binding import SegmentOwner
-from aquifer_core.errors import CorruptSegmentError
+from aquifer_core.cluster_metadata.store_binding import Safeguard, SegmentOwner
+from aquifer_core.errors import CorruptSegmentError, InvalidRequestError
 from aquifer_core.segment import IndexType, StoredSegment
 from aquifer_rpc import convert
 from aquifer_rpc.convert import storage as storage_convert
@@ -187,6 +187,17 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             async for result in results:
                 yield check_result_to_pb(result)
 
+    async def WaiveSafeguard(
+        self, request: pb.WaiveSafeguardRequest, context: Context
+    ) -> pb.WaiveSafeguardResponse:
+        if request.safeguard not in set(Safeguard):
+            raise InvalidRequestError(f"the safeguard must be one of {', '.join(Safeguard)}")
+        if (safeguards := self.storage.safeguards) is None:
+            refuse_write()
+        await self.storage.require_identity()
+        was_required = await safeguards.waive(Safeguard(request.safeguard))
+        return pb.WaiveSafeguardResponse(was_required=was_required)
+
     async def ListKeyReferences(
         self, request: pb.ListKeyReferencesRequest, context: Context
     ) -> AsyncIterator[pb.ListKeyReferencesResponse]:
@@ -199,7 +210,6 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def GetCapabilities(
         self, request: pb.GetCapabilitiesRequest, context: Context
     ) -> pb.GetCapabilitiesResponse:
-        identity = self.storage.identity
         return pb.GetCapabilitiesResponse(
             max_message_data_bytes=MAX_DATA_BYTES,
             max_segment_bytes=MAX_SEGMENT_BYTES,
@@ -209,8 +219,8 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             chunk_size_bytes=self.storage.options.chunk_size_bytes,
             version=__version__,
             location=self.location,
-            verifies_store=identity is not None,
-            store_mismatch=(identity.refusal or "") if identity else "",
+            verifies_store=self.storage.identity is not None,
+            store_mismatch=self.storage.refusal or "",
             active_key_id=await self.storage.active_key_id() or "",
             read_only=self.read_only,
             knows_mirror_keys=True,

@@ -85,6 +85,7 @@ class DescribeTrashResponse(_message.Message):
     FINAL_TOPICS_FIELD_NUMBER: _builtins.int
     TOPIC_KEEP_MS_FIELD_NUMBER: _builtins.int
     RECORDS_KEEP_MS_FIELD_NUMBER: _builtins.int
+    LACKS_STORAGE_FIELD_NUMBER: _builtins.int
     grace_ms: _builtins.int
     """How long deleted data is kept; 0 if deletions are final."""
     is_chosen: _builtins.bool
@@ -99,6 +100,8 @@ class DescribeTrashResponse(_message.Message):
     """How long the named topic would be kept if it were deleted now."""
     records_keep_ms: _builtins.int
     """The least time for which its records would be kept if they were deleted now, provided that it tiers them."""
+    lacks_storage: _builtins.bool
+    """No storage service has ever used this metadata service, so nothing would keep deleted segments."""
     def __init__(
         self,
         *,
@@ -109,10 +112,11 @@ class DescribeTrashResponse(_message.Message):
         final_topics: _builtins.str = ...,
         topic_keep_ms: _builtins.int = ...,
         records_keep_ms: _builtins.int = ...,
+        lacks_storage: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "final_topics", b"final_topics", "grace_ms", b"grace_ms", "is_chosen", b"is_chosen", "is_on_by_default", b"is_on_by_default", "records_keep_ms", b"records_keep_ms", "topic_keep_ms", b"topic_keep_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "final_topics", b"final_topics", "grace_ms", b"grace_ms", "is_chosen", b"is_chosen", "is_on_by_default", b"is_on_by_default", "lacks_storage", b"lacks_storage", "records_keep_ms", b"records_keep_ms", "topic_keep_ms", b"topic_keep_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

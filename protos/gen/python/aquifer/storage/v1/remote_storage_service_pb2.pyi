@@ -1113,6 +1113,50 @@ class GetCapabilitiesResponse(_message.Message):
 Global___GetCapabilitiesResponse: _TypeAlias = GetCapabilitiesResponse  # noqa: Y015
 
 @_typing.final
+class WaiveSafeguardRequest(_message.Message):
+    """Names a safeguard."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SAFEGUARD_FIELD_NUMBER: _builtins.int
+    safeguard: _builtins.str
+    """`key-ring`, `sse` or `metadata`."""
+    def __init__(
+        self,
+        *,
+        safeguard: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["safeguard", b"safeguard"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WaiveSafeguardRequest: _TypeAlias = WaiveSafeguardRequest  # noqa: Y015
+
+@_typing.final
+class WaiveSafeguardResponse(_message.Message):
+    """The result of a waiver."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WAS_REQUIRED_FIELD_NUMBER: _builtins.int
+    was_required: _builtins.bool
+    """The store required the safeguard until now."""
+    def __init__(
+        self,
+        *,
+        was_required: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["was_required", b"was_required"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WaiveSafeguardResponse: _TypeAlias = WaiveSafeguardResponse  # noqa: Y015
+
+@_typing.final
 class ListKeyReferencesRequest(_message.Message):
     """Request for all key references."""
 

@@ -102,6 +102,11 @@ class RemoteStorageServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.CheckStoreRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.CheckStoreResponse.FromString,
                 _registered_method=True)
+        self.WaiveSafeguard = channel.unary_unary(
+                '/aquifer.storage.v1.RemoteStorageService/WaiveSafeguard',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.WaiveSafeguardRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.WaiveSafeguardResponse.FromString,
+                _registered_method=True)
         self.GetCapabilities = channel.unary_unary(
                 '/aquifer.storage.v1.RemoteStorageService/GetCapabilities',
                 request_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.GetCapabilitiesRequest.SerializeToString,
@@ -275,6 +280,17 @@ class RemoteStorageServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def WaiveSafeguard(self, request, context):
+        """Lets processes without a safeguard change the store, until one that has it starts. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there is no such safeguard.
+        * `FAILED_PRECONDITION` (STORE_MISMATCH): this service may not change the store.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetCapabilities(self, request, context):
         """Returns the service's limits and settings.
 
@@ -358,6 +374,11 @@ def add_RemoteStorageServiceServicer_to_server(servicer, server):
                     servicer.CheckStore,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.CheckStoreRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.CheckStoreResponse.SerializeToString,
+            ),
+            'WaiveSafeguard': grpc.unary_unary_rpc_method_handler(
+                    servicer.WaiveSafeguard,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.WaiveSafeguardRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.WaiveSafeguardResponse.SerializeToString,
             ),
             'GetCapabilities': grpc.unary_unary_rpc_method_handler(
                     servicer.GetCapabilities,
@@ -702,6 +723,33 @@ class RemoteStorageService:
             '/aquifer.storage.v1.RemoteStorageService/CheckStore',
             aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.CheckStoreRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.CheckStoreResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WaiveSafeguard(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.storage.v1.RemoteStorageService/WaiveSafeguard',
+            aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.WaiveSafeguardRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.WaiveSafeguardResponse.FromString,
             options,
             channel_credentials,
             insecure,

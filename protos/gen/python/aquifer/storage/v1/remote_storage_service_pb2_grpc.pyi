@@ -143,6 +143,13 @@ class RemoteStorageServiceStub:
 
     Errors: only the common ones.
     """
+    WaiveSafeguard: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.WaiveSafeguardRequest, _remote_storage_service_pb2.WaiveSafeguardResponse]
+    """Lets processes without a safeguard change the store, until one that has it starts. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there is no such safeguard.
+    * `FAILED_PRECONDITION` (STORE_MISMATCH): this service may not change the store.
+    """
     GetCapabilities: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.GetCapabilitiesRequest, _remote_storage_service_pb2.GetCapabilitiesResponse]
     """Returns the service's limits and settings.
 
@@ -271,6 +278,13 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
 
     Errors: only the common ones.
+    """
+    WaiveSafeguard: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.WaiveSafeguardRequest, _remote_storage_service_pb2.WaiveSafeguardResponse]  # type: ignore[assignment]
+    """Lets processes without a safeguard change the store, until one that has it starts. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there is no such safeguard.
+    * `FAILED_PRECONDITION` (STORE_MISMATCH): this service may not change the store.
     """
     GetCapabilities: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.GetCapabilitiesRequest, _remote_storage_service_pb2.GetCapabilitiesResponse]  # type: ignore[assignment]
     """Returns the service's limits and settings.
@@ -469,6 +483,19 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         that fails is a result, not an error; one that cannot be reached ends the stream with the first result.
 
         Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def WaiveSafeguard(
+        self,
+        request: _remote_storage_service_pb2.WaiveSafeguardRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_storage_service_pb2.WaiveSafeguardResponse, _abc.Awaitable[_remote_storage_service_pb2.WaiveSafeguardResponse]]:
+        """Lets processes without a safeguard change the store, until one that has it starts. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there is no such safeguard.
+        * `FAILED_PRECONDITION` (STORE_MISMATCH): this service may not change the store.
         """
 
     @_abc_1.abstractmethod

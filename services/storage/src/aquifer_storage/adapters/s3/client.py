@@ -23,7 +23,12 @@ from aquifer_storage.adapters.s3.aws_credentials import (
     default_region,
 )
 from aquifer_storage.adapters.s3.connections import connection_pools
-from aquifer_storage.adapters.s3.endpoint import check_bucket, checked_address, chosen_regions
+from aquifer_storage.adapters.s3.endpoint import (
+    check_bucket,
+    checked_address,
+    chosen_regions,
+    uses_tls,
+)
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.hedging import ResponseTimer
@@ -90,7 +95,12 @@ class S3Client(CheckedWrites):
     """Blocking requests to one bucket. A request is made once: retries belong to the caller."""
 
     def __init__(self, options: S3Options) -> None:
-        secure = options.secure or options.endpoint.lstrip().startswith("https://")
+        secure = uses_tls(options.endpoint, secure=options.secure)
+        if options.ca_file and not secure:
+            raise InvalidConfigurationError(
+                "s3.ca_file needs TLS; remove it, or begin the endpoint with https://",
+                metadata={"key": "s3.ca_file"},
+            )
         address = checked_address(options.endpoint)
         regions = chosen_regions(
             address, options.region, default_region(options.credentials_provider)

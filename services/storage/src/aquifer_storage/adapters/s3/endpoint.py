@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.redaction import quotable
+from aquifer_rpc.auth.exposure import is_loopback
 from minio.helpers import BaseURL, check_bucket_name, check_object_name
 
 logger = structlog.get_logger(__name__)
@@ -53,6 +54,12 @@ def is_of_provider(endpoint: str) -> bool:
     """Whether an endpoint belongs to a well-known provider of object storage."""
     host = urlsplit(f"//{checked_address(endpoint)}").hostname or ""
     return bool(_PROVIDERS.fullmatch(host.rstrip(".")))
+
+
+def uses_tls(endpoint: str, *, secure: bool) -> bool:
+    """Whether requests use TLS. Only `http://` and loopback go without, and `secure` overrides those."""
+    scheme, has_scheme, _ = endpoint.strip().rstrip("/").partition("://")
+    return secure or (scheme != "http" if has_scheme else not is_loopback(_host(scheme)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,5 +1,6 @@
 """Translates S3 and network errors."""
 
+import ssl
 from collections.abc import Mapping
 from typing import Final
 from xml.etree.ElementTree import ParseError
@@ -44,6 +45,8 @@ DAMAGED: Final = frozenset(
 _CREDENTIALS: Final = "this service's credentials are invalid or lack permission"
 _ELSEWHERE: Final = "the bucket is in another region or at another endpoint"
 _FULL: Final = "the store or its quota is full"
+_NO_TLS: Final = "the object store does not speak TLS; to reach it in plain text, begin its endpoint with http://"
+_NOT_A_HANDSHAKE: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 _REFUSALS: Final[Mapping[str, str]] = {
     "AccessDenied": _CREDENTIALS,
     "InvalidAccessKeyId": _CREDENTIALS,
@@ -119,10 +122,18 @@ def translated(error: Exception, operation: str, key: str) -> AquiferError:
     if isinstance(error, MinioException):
         return _from_status(_status(error), what, str(error))
     if isinstance(error, HTTPError | OSError):
-        return _unavailable(f"{what}: the object store is unreachable: {error}")
+        unreachable = _unavailable(f"{what}: the object store is unreachable: {error}")
+        return _refused(f"{what}: {_NO_TLS}") if _lacks_tls(error) else unreachable
     if isinstance(error, ParseError):
         return _unavailable(f"{what}: invalid response from the object store: {error}")
     return InternalError(f"{what}: {error!r}")
+
+
+def _lacks_tls(error: BaseException | None) -> bool:
+    """Whether the store has answered a TLS handshake with something else."""
+    while error is not None and not isinstance(error, ssl.SSLError):
+        error = error.__cause__ or error.__context__
+    return getattr(error, "reason", None) in _NOT_A_HANDSHAKE
 
 
 def _from_s3(error: S3Error, what: str) -> AquiferError:

@@ -115,7 +115,9 @@ SELECT topic_id FROM deleted_topic WHERE NOT ({IS_HIDDEN}) AND restored_from IS 
 _UNCOMPACTED: Final = text(
     f"""SELECT {uncompacted_for_ms("CAST(:configs AS jsonb)", f"topic_id = :topic_id AND state = {_FINISHED}")}"""
 )
-_CLUSTER: Final = text("SELECT cluster_id, trash_by_default AS is_on_by_default FROM cluster")
+_CLUSTER: Final = text("""
+SELECT cluster_id, trash_by_default AS is_on_by_default, NOT EXISTS (SELECT FROM remote_store) AS lacks_storage FROM cluster
+""")
 _HIDE_AGAIN_S: Final = 30.0
 
 
@@ -148,7 +150,7 @@ class SqlTrashStore:
         waited_ms = await self.database.scalar(_UNCOMPACTED, values)
         oldest = DeletedSegment(topic=name, configs=configs, uncompacted_for_ms=waited_ms or 0)
         state.topic_keep_ms = rules.grace_ms_of(name, configs)
-        state.records_keep_ms = trash.keep_ms(oldest, rules)
+        state.records_keep_ms = 0 if state.lacks_storage else trash.keep_ms(oldest, rules)
         return state
 
     async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:

@@ -5,9 +5,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
-import structlog
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import (
     add_ClusterManifestServiceServicer_to_server,
 )
@@ -22,12 +21,12 @@ from aquifer.storage.v1.segment_trash_service_pb2_grpc import (
     add_SegmentTrashServiceServicer_to_server,
 )
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import add_WalStorageServiceServicer_to_server
+from aquifer_core.cluster_metadata.store_binding import Safeguard
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.dependency_health import KEY_RING, OBJECT_STORE, STORE_WRITES
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.presence import serving
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -49,9 +48,18 @@ from aquifer_storage.adapters.s3.bulk_reads import S3BulkReader
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.endpoint import is_of_provider
 from aquifer_storage.adapters.s3.store import S3ObjectStore
-from aquifer_storage.adapters.sweep_record import recorded
 from aquifer_storage.adapters.trash.requests import TrashRequests
 from aquifer_storage.adapters.trash.work import TrashWork
+from aquifer_storage.app.loops import (
+    Store,
+    kept_start_copying,
+    leftover_sweeper,
+    leftover_sweeping,
+    metadata_loops,
+    safeguard_checking,
+    trash_purging,
+    upload_sweeping,
+)
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.kept_start_copies import KeptStartCopies
@@ -59,30 +67,27 @@ from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.maintenance.deleting_store import DeletingStore
-from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.maintenance.remains import Remains
-from aquifer_storage.domain.maintenance.stalled_deletions import StalledDeletions
 from aquifer_storage.domain.maintenance.store_check import StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
 from aquifer_storage.domain.maintenance.store_identity import StoreIdentity
-from aquifer_storage.domain.maintenance.upload_sweeper import UploadSweeper
 from aquifer_storage.domain.manifest.bulk_listing import BulkListing
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions, TopicOptions
 from aquifer_storage.domain.ownership.cluster_owner import ClusterOwner
 from aquifer_storage.domain.ownership.read_only_store import ReadOnlyObjectStore
 from aquifer_storage.domain.ownership.records import OwnerRecords
+from aquifer_storage.domain.ownership.safeguards import Safeguards
 from aquifer_storage.domain.ownership.stored_clusters import StoredClusters
 from aquifer_storage.domain.ownership.takeover import Takeover
-from aquifer_storage.domain.ports import KeyRing
+from aquifer_storage.domain.ports import KeyRing, ObjectStore
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.entries import TrashEntries
 from aquifer_storage.domain.trash.intake import TrashIntake
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import TrashRestore
 from aquifer_storage.domain.wal.files import WalFiles
-from aquifer_storage.domain.write.upload_claims import UploadClaims
 from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.servicer.cluster_manifests import ClusterManifestServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
@@ -90,23 +95,30 @@ from aquifer_storage.servicer.journal_mirror import JournalMirrorServicer
 from aquifer_storage.servicer.sealed_secrets import SecretServicer
 from aquifer_storage.servicer.trash import SegmentTrashServicer
 from aquifer_storage.servicer.wal_files import PUT_WAL_FILE, WalStorageServicer, decode_put_message
-from aquifer_storage.settings import PREFIX, Backend, CloudSettings, S3Settings, StorageSettings
-
-logger = structlog.get_logger(__name__)
+from aquifer_storage.settings import (
+    ALONE,
+    PREFIX,
+    Backend,
+    CloudSettings,
+    S3Settings,
+    StorageSettings,
+)
 
 _STARTUP_CHECK_S: Final = 10.0
 _COPY: Final = "/aquifer.storage.v1.RemoteStorageService/CopyLogSegmentData"
 _BULK_CONNECTIONS_FACTOR: Final = 3
 """By default a rebuild reads 96 manifests at a time, which allows 2,400 a second at 40 ms each."""
-_SWEEP_DEADLINE_S: Final = 3600.0
 _WRITE_PATIENCE: Final = 1.6
 """How many deadlines of a probe a write may take. It must reach the store's disks, which a probe need not."""
-
-Store: TypeAlias = S3ObjectStore | CloudObjectStore | FilesystemObjectStore
 
 
 async def serve(settings: StorageSettings) -> None:
     """Serves until SIGTERM or SIGINT."""
+    if not settings.metadata.endpoints:
+        raise InvalidConfigurationError(
+            f"{PREFIX}METADATA__ENDPOINTS is not set, so deletions would skip the trash;"
+            f" set it to the metadata service's HOST:PORT, or to `{ALONE}` if you run none"
+        )
     async with running_server(settings) as server:
         await server.run_until_signal()
 
@@ -138,26 +150,15 @@ async def running_server(
         metadata = None if source is None else GrpcMetadataView(source, deleting.gather_s)
         clusters = StoredClusters(objects, settings.key_prefix)
         records, keys = OwnerRecords(objects, settings.key_prefix), ObjectKeys(settings.key_prefix)
-        identity = owner = None
-        if metadata is not None:
-            if not settings.read_only:
-                owner = ClusterOwner(
-                    records,
-                    metadata,
-                    SystemClock(),
-                    interval_s=settings.metadata.interval_s,
-                    clusters=clusters,
-                )
-            identity = StoreIdentity(
-                objects,
-                keys,
-                metadata,
-                store_location(settings),
-                address=store_address(settings),
-                owner=owner,
-                read_only=settings.read_only,
-            )
-            probes["store identity"] = identity.probe
+        identity = (
+            None
+            if metadata is None
+            else _store_identity(settings, objects, metadata, records, clusters)
+        )
+        owner = identity.owner if identity else None
+        safeguards = None if settings.read_only else _safeguards(settings, objects, source)
+        guards = {"store identity": identity, "safeguards": safeguards}
+        probes |= {name: guard.probe for name, guard in guards.items() if guard}
         purge = TrashPurge(deleting, backend, keys, SystemClock())
         storage = RemoteStorage(
             objects,
@@ -168,6 +169,7 @@ async def running_server(
             held_chunks=disk_cache(settings),
             limits=limits,
             identity=identity,
+            safeguards=safeguards,
             speed=None if isinstance(backend, FilesystemObjectStore) else backend.speed,
             claim_uploads=not isinstance(backend, FilesystemObjectStore),
             deleting=deleting,
@@ -177,12 +179,7 @@ async def running_server(
         )
         stack.push_async_callback(storage.close)
         stack.push_async_callback(deleter.close)
-        if metadata is not None and identity is not None:
-            if owner is not None:
-                stack.push_async_callback(owner.close)
-            await refuse_wrong_store(identity)
-            for loop in metadata_loops(settings, metadata, identity, storage):
-                await stack.enter_async_context(loop)
+        await _guard_store(settings, stack, storage, metadata)
         server = GrpcServer(
             settings.grpc,
             name="storage",
@@ -216,7 +213,7 @@ async def running_server(
                     storage,
                     purge,
                     metadata.disposal,
-                    sweeper=_leftover_sweeper(settings, backend, limits, metadata),
+                    sweeper=leftover_sweeper(settings, backend, limits, metadata),
                 )
                 if metadata
                 else None,
@@ -286,17 +283,60 @@ async def running_server(
         )
         await _serve_trash(settings, stack, server, work, source)
         if not settings.read_only:
+            require = storage.require_identity
             for loop in (
-                trash_purging(purge, identity),
+                trash_purging(purge, require),
                 kept_start_copying(kept_starts),
-                upload_sweeping(settings, backend, identity),
-                leftover_sweeping(settings, backend, limits, identity, metadata, purge=purge),
+                upload_sweeping(settings, backend, require),
+                leftover_sweeping(settings, backend, limits, require, metadata, purge=purge),
             ):
                 await stack.enter_async_context(loop)
         # One that only reads serves another cluster than that of its metadata service.
         yield await stack.enter_async_context(
             serving(server, "storage", None if settings.read_only else source, cluster.peers)
         )
+
+
+def _store_identity(
+    settings: StorageSettings,
+    objects: ObjectStore,
+    metadata: MetadataView,
+    records: OwnerRecords,
+    clusters: StoredClusters,
+) -> StoreIdentity:
+    owner = None
+    if not settings.read_only:
+        interval_s = settings.metadata.interval_s
+        owner = ClusterOwner(
+            records, metadata, SystemClock(), interval_s=interval_s, clusters=clusters
+        )
+    return StoreIdentity(
+        objects,
+        ObjectKeys(settings.key_prefix),
+        metadata,
+        store_location(settings),
+        address=store_address(settings),
+        owner=owner,
+        read_only=settings.read_only,
+    )
+
+
+async def _guard_store(
+    settings: StorageSettings,
+    stack: AsyncExitStack,
+    storage: RemoteStorage,
+    metadata: MetadataView | None,
+) -> None:
+    """Refuses a store that this process may not change, and keeps checking."""
+    identity, safeguards = storage.identity, storage.safeguards
+    if identity is not None and identity.owner is not None:
+        stack.push_async_callback(identity.owner.close)
+    await refuse_wrong_store(storage)
+    if safeguards is not None:
+        await stack.enter_async_context(safeguard_checking(settings, safeguards, storage))
+    if metadata is not None and identity is not None:
+        for loop in metadata_loops(settings, metadata, identity, storage):
+            await stack.enter_async_context(loop)
 
 
 async def _serve_trash(
@@ -332,7 +372,10 @@ def object_store(settings: StorageSettings) -> Store:
     """The configured object store."""
     for backend, group in ((Backend.GCS, settings.gcs), (Backend.AZURE, settings.azure)):
         if group != type(group)() and settings.backend is not backend:
-            logger.warning("store_settings_not_used", needs=f"{PREFIX}BACKEND={backend}")
+            raise InvalidConfigurationError(
+                f"{PREFIX}{backend.name}__* is set, but the records would go to the backend {settings.backend};"
+                f" set {PREFIX}BACKEND={backend}, or remove those variables"
+            )
     if settings.backend is Backend.GCS:
         return CloudObjectStore(GcsOptions(key_prefix=settings.key_prefix, **_values(settings.gcs)))
     if settings.backend is Backend.AZURE:
@@ -423,8 +466,7 @@ async def metadata_channel(
     settings: StorageSettings, stack: AsyncExitStack, cluster: ClusterIdentity
 ) -> Channel | None:
     """The metadata service, if one is configured."""
-    if not settings.metadata.endpoints:
-        logger.warning("store_not_verified", remedy="set AQUIFER_STORAGE_METADATA__ENDPOINTS")
+    if settings.metadata.endpoints in ("", ALONE):
         return None
     channel = connect(
         settings.metadata.endpoints,
@@ -443,144 +485,26 @@ async def _learn_cluster(source: Channel, store: StoreIdentity) -> None:
         await store.owner.refresh()
 
 
-async def refuse_wrong_store(identity: StoreIdentity) -> None:
-    """Raise `InvalidConfigurationError` on a mismatch. An outage does not prevent the start: the identity loop retries."""
-    with suppress(AquiferError, TimeoutError):
+async def refuse_wrong_store(storage: RemoteStorage) -> None:
+    """Raises `InvalidConfigurationError` on a mismatch or a missing safeguard. An outage does not prevent the start: the loops retry."""
+    with suppress(TimeoutError):
         async with asyncio.timeout(_STARTUP_CHECK_S):
-            await identity.refresh()
-    if identity.mismatch is not None:
-        raise InvalidConfigurationError(identity.mismatch)
+            for guard in filter(None, (storage.safeguards, storage.identity)):
+                with suppress(AquiferError):
+                    await guard.refresh()
+                if storage.refusal is not None:
+                    raise InvalidConfigurationError(storage.refusal)
 
 
-def metadata_loops(
-    settings: StorageSettings,
-    metadata: MetadataView,
-    identity: StoreIdentity,
-    storage: RemoteStorage,
-) -> list[SupervisedLoop]:
-    """The loops that recheck the store's identity and the cluster's owner, and finish stalled deletions."""
-    link = settings.metadata
-    deletions = StalledDeletions(
-        metadata, storage.delete_segment, SystemClock(), min_age_s=link.deletion_stalled_after_s
-    )
-    loop = partial(
-        SupervisedLoop,
-        interval_s=link.interval_s,
-        backoff_min_s=1.0,
-        run_deadline_s=_SWEEP_DEADLINE_S,
-    )
-    loops = [loop("store identity", identity.refresh)]
-    if not settings.read_only:
-        loops.append(loop("stalled deletions", deletions.finish))
-    if (owner := identity.owner) is not None:
-
-        async def keep_record() -> None:
-            await identity.require_store()
-            await owner.refresh()
-
-        # A longer backoff could miss a recovery's challenge.
-        retry_s = min(1.0, link.interval_s)
-        loops.append(
-            loop("cluster owner", keep_record, backoff_min_s=retry_s, backoff_max_s=link.interval_s)
-        )
-    return loops
-
-
-def _guarded(
-    identity: StoreIdentity | None, sweep: Callable[[], Awaitable[int]]
-) -> Callable[[], Awaitable[int]]:
-    """Returns a sweep that first checks that the store may be changed."""
-
-    async def run() -> int:
-        if identity is not None:
-            await identity.require()
-        return await sweep()
-
-    return run
-
-
-def trash_purging(purge: TrashPurge, identity: StoreIdentity | None) -> SupervisedLoop:
-    """The loop that erases segments whose time in the trash has ended."""
-    return SupervisedLoop(
-        "trash purge",
-        _guarded(identity, purge.erase_due),
-        interval_s=2.0,
-        backoff_min_s=2.0,
-        backoff_max_s=600.0,
-        run_deadline_s=_SWEEP_DEADLINE_S,
-    )
-
-
-def kept_start_copying(copies: KeptStartCopies) -> SupervisedLoop:
-    """The loop that copies the kept starts to the bucket. It rests longer after a long export."""
-    clock = SystemClock()
-
-    async def copy() -> None:
-        begun_s = clock.monotonic_s()
-        with if_unimplemented():
-            await copies.save()
-        await clock.sleep(min(600.0, 20 * (clock.monotonic_s() - begun_s)))
-
-    return SupervisedLoop(
-        "copy of kept starts", copy, interval_s=30.0, run_deadline_s=_SWEEP_DEADLINE_S
-    )
-
-
-def upload_sweeping(
-    settings: StorageSettings, objects: Store, identity: StoreIdentity | None
-) -> SupervisedLoop:
-    """The loop that aborts the uploads of crashed processes."""
-    copying = settings.copying
-    sweep: Callable[[], Awaitable[int]]
-    if not isinstance(objects, FilesystemObjectStore):
-        claims = UploadClaims(objects, settings.key_prefix)
-        sweep = UploadSweeper(claims, objects, older_than_s=copying.sweep_uploads_after_s).sweep
-    else:
-        sweep = partial(objects.abort_stale_uploads, copying.sweep_uploads_after_s)
-    return SupervisedLoop(
-        "upload sweeper",
-        _guarded(identity, sweep),
-        interval_s=copying.sweep_interval_s,
-        run_deadline_s=max(copying.sweep_interval_s, _SWEEP_DEADLINE_S),
-    )
-
-
-def _leftover_sweeper(
-    settings: StorageSettings, objects: Store, limits: WorkLimits, metadata: MetadataView | None
-) -> LeftoverSweeper:
-    return LeftoverSweeper(
-        LimitedObjectStore(objects, limits, Work.DELETE),
-        objects,
-        ObjectKeys(settings.key_prefix),
-        older_than_s=settings.copying.sweep_objects_after_s,
-        metadata=metadata,
-    )
-
-
-def leftover_sweeping(
-    settings: StorageSettings,
-    objects: Store,
-    limits: WorkLimits,
-    identity: StoreIdentity | None = None,
-    metadata: MetadataView | None = None,
-    *,
-    purge: TrashPurge | None = None,
-) -> SupervisedLoop:
-    """Build the sweep of objects left by failed copies."""
-    copying = settings.copying
-    sweeper = _leftover_sweeper(settings, objects, limits, metadata)
-
-    async def sweep() -> int:
-        if purge is not None:
-            await purge.repair_pins()
-        return await sweeper.sweep()
-
-    return SupervisedLoop(
-        "leftover sweeper",
-        _guarded(identity, recorded(sweep, objects.backend)),
-        interval_s=copying.sweep_objects_interval_s,
-        run_deadline_s=max(copying.sweep_objects_interval_s, _SWEEP_DEADLINE_S),
-    )
+def _safeguards(
+    settings: StorageSettings, objects: ObjectStore, metadata: Channel | None
+) -> Safeguards:
+    has = {
+        Safeguard.KEY_RING: settings.encryption.key_ring_file is not None,
+        Safeguard.SSE: settings.backend is Backend.S3 and settings.s3.sse != "none",
+        Safeguard.METADATA: metadata is not None,
+    }
+    return Safeguards(objects, settings.key_prefix, [name for name in has if has[name]])
 
 
 async def work_limits(settings: StorageSettings, stack: AsyncExitStack) -> WorkLimits:
