@@ -28,3 +28,14 @@ def test_linux_only_names_are_guarded():
         for name in _LINUX_ONLY.findall(path.read_text())
     }
     assert used == _GUARDED
+
+
+def test_files_are_flushed_in_one_place():
+    """A bare `fsync` does not reach the disk on macOS."""
+    flushing = {
+        path.name
+        for member in members().values()
+        for path in member.sources.rglob("*.py")
+        if re.search(r"\bos\.fsync\b|\"fdatasync\"", path.read_text())
+    }
+    assert flushing == {"durability.py"}

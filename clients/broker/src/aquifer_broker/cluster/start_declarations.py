@@ -1,7 +1,6 @@
 """Tells the metadata service which records this broker is about to delete on purpose."""
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -12,6 +11,7 @@ import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.known_bounds import BOUNDS_PER_MESSAGE
+from aquifer_rpc.process.durability import flush_to_disk
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 logger = structlog.get_logger(__name__)
@@ -85,7 +85,7 @@ def _append(path: Path, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
             for tip, offset in starts:
                 file.write(f"\n{tip.topic_id} {tip.topic} {tip.partition} {offset}")
             file.flush()
-            os.fsync(file.fileno())
+            flush_to_disk(file.fileno())
     except OSError as error:
         logger.warning("log_starts_not_saved", path=str(path), error=str(error))
 

@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_rpc.process.durability import flush_to_disk
 
 from aquifer_broker.log.dirs.scratch import SCRATCH_NAME
 from aquifer_broker.log.segments.open_files import needs_free_file
@@ -55,10 +56,10 @@ def fsync_path(path: Path) -> None:
 
 
 def fsync_data(descriptor: int) -> None:
-    """Makes an open file's content and size durable. macOS has no `fdatasync`. Blocks."""
-    getattr(os, "fdatasync", os.fsync)(descriptor)
+    """Makes an open file's content and size durable. Blocks."""
+    flush_to_disk(descriptor, data_only=True)
 
 
 def _fsync(descriptor: int, path: Path) -> None:
     if SCRATCH_NAME not in path.parts:
-        os.fsync(descriptor)
+        flush_to_disk(descriptor)

@@ -18,6 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from aquifer_rpc.process.durability import flush_to_disk
+
 from aquifer_standalone.life import launcher_argv
 from aquifer_standalone.ports import LOOPBACK
 
@@ -75,7 +77,7 @@ def _flush(path: str) -> None:
     with suppress(FileNotFoundError):
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            flush_to_disk(descriptor)
         finally:
             os.close(descriptor)
 

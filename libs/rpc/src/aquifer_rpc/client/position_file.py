@@ -7,6 +7,8 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.database_position import DatabasePosition
 
+from aquifer_rpc.process.durability import flush_to_disk
+
 POSITION_FILE: Final = "database-position"
 
 _LINE_BYTES: Final = 62
@@ -37,7 +39,7 @@ def flush_position(directory: Path) -> None:
     for path in (directory / POSITION_FILE, directory):
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            os.fsync(descriptor)
+            flush_to_disk(descriptor)
         finally:
             os.close(descriptor)
 

@@ -21,6 +21,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_rpc.process.durability import flush_to_disk
 
 from aquifer_storage.adapters.long_keys import join_key, split_key
 from aquifer_storage.adapters.request_record import RequestTotals
@@ -326,7 +327,7 @@ def _is_removed(folder: Path) -> bool:
 def _sync(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        flush_to_disk(descriptor)
     finally:
         os.close(descriptor)
 

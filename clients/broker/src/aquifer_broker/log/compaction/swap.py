@@ -22,6 +22,7 @@ from aquifer_core.formats.log_dir.segment_files import (
     parse_base_offset,
     segment_file_name,
 )
+from aquifer_rpc.process.durability import flush_to_disk
 
 from aquifer_broker.log.append.roll import delete_segments
 from aquifer_broker.log.atomic_file import fsync_directory
@@ -59,7 +60,7 @@ async def swap_segments(
     try:
         (state.directory / STAGING_NAME).rename(swap)
         try:
-            await on_disk(os.fsync, descriptor)
+            await on_disk(flush_to_disk, descriptor)
         finally:
             # Even when cancelled: the log must not change while a committed swap is pending.
             delete_segments(state, resources, old[1:], "compaction")
@@ -72,7 +73,7 @@ async def swap_segments(
                     (swap / file.path.name).rename(file.path)
             state.segments.add(staged)
             swap.rmdir()
-        await on_disk(os.fsync, descriptor)
+        await on_disk(flush_to_disk, descriptor)
     finally:
         os.close(descriptor)
 

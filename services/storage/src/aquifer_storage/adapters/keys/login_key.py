@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from aquifer_core.text.redaction import quotable
+from aquifer_rpc.process.durability import flush_to_disk
 
 from aquifer_storage.adapters.keys.wrapping_keys import WrappingKey, parse_wrapping_key
 from aquifer_storage.domain.ports import KeyWrapper
@@ -60,6 +61,6 @@ class LoginKey:
         with tempfile.NamedTemporaryFile(dir=self._path.parent) as file:
             file.write(base64.b64encode(secrets.token_bytes(DATA_KEY_BYTES)) + b"\n")
             file.flush()
-            os.fsync(file.fileno())
+            flush_to_disk(file.fileno())
             with suppress(FileExistsError):
                 os.link(file.name, self._path)

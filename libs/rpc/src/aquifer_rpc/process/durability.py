@@ -1,0 +1,30 @@
+"""The one way in which Aquifer's processes make a file durable."""
+
+import errno
+import fcntl
+import os
+from typing import Final
+
+_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
+
+
+def flush_to_disk(descriptor: int, *, data_only: bool = False) -> None:
+    """Makes an open file or directory survive a power failure. Blocks.
+
+    On macOS, `fsync` leaves the data in the drive's cache, so it is used only on file systems that lack `F_FULLFSYNC`.
+
+    Args:
+        data_only: The file's content and size are enough, without its times.
+
+    Raises:
+        OSError: The disk failed.
+    """
+    if (full_flush := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
+        try:
+            fcntl.fcntl(descriptor, full_flush)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+        else:
+            return
+    (getattr(os, "fdatasync", os.fsync) if data_only else os.fsync)(descriptor)
