@@ -1,5 +1,6 @@
 """A log that starts from a remote segment has the lineage of all records before its start, and nothing of those after it."""
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 import builders
@@ -9,6 +10,7 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.tail.log import Tail
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
+from aquifer_broker.tiering.restore.remote_part import find_remote_part
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from contract.remote_log_metadata.steps import brought_to
@@ -47,7 +49,9 @@ async def _copy(
     from_offset: int,
     metadata: InMemoryRemoteLogMetadataManager,
     storage: InMemoryRemoteStorageManager,
+    snapshots: Mapping[int, bytes | None] | None = None,
 ) -> None:
+    """`snapshots` replaces the producer snapshots of the segments with some base offsets."""
     for rolled in log.rolled_segments(from_offset):
         epochs = log.leader_epochs.entries_in_range(rolled.base_offset, rolled.end_offset + 1)
         segment = builders.remote_segment(
@@ -58,7 +62,8 @@ async def _copy(
         )
         segment = replace(segment, segment_size_bytes=rolled.size_bytes)
         async with log.segment_data(rolled.base_offset) as data:
-            await storage.copy_log_segment_data(segment, data)
+            snapshot = (snapshots or {}).get(rolled.base_offset, data.producer_snapshot)
+            await storage.copy_log_segment_data(segment, replace(data, producer_snapshot=snapshot))
         await brought_to(metadata, segment)
 
 
@@ -113,3 +118,26 @@ async def test_a_log_start_that_was_set_back_is_in_the_lineage(
         tail, offset=offset, epoch=4, log_start_offset=0, admit=lambda: None
     )
     assert tail.leader_epochs.as_map() == {1: 0, 4: 2}
+
+
+@pytest.mark.parametrize(
+    "snapshots", [{2: None}, {1: None, 2: None}, {0: None, 1: None, 2: None}, {1: b"x", 2: b"x"}]
+)
+async def test_a_transaction_stays_open_without_the_producer_snapshot(
+    workshop: LogWorkshop, snapshots: dict[int, bytes | None]
+) -> None:
+    metadata, storage = InMemoryRemoteLogMetadataManager(), InMemoryRemoteStorageManager()
+    old = await workshop.open(TIERED)
+    for producer_id in (IDLE, OPEN, BUSY):
+        await old.append(_batch(producer_id), leader_epoch=0)
+        await old.roll_active()
+    await _copy(old, 0, metadata, storage, snapshots)
+    other_disk = LogWorkshop(workshop.root / "new")
+    other_disk.root.mkdir()
+    try:
+        log = await other_disk.open(TIERED)
+        remote = await find_remote_part(metadata, log.topic_id_partition)
+        await LogRestoration(metadata, storage).resume_after(remote, log, lambda: None)
+        assert (log.log_end_offset, log.last_stable_offset) == (3, 1)
+    finally:
+        await other_disk.close()

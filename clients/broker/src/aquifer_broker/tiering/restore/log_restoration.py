@@ -200,15 +200,17 @@ class LogRestoration:
             epochs=epochs,
             admit=admit,
         )
-        try:
-            await restart(producer_snapshot=snapshot)
-        except CorruptIndexError as error:
-            logger.error(
-                "remote_producer_snapshot_corrupt",
-                partition=str(log.topic_id_partition),
-                error=error.message,
-            )
-            assert last is not None
+        if snapshot is not None or last is None:
+            try:
+                await restart(producer_snapshot=snapshot)
+            except CorruptIndexError as error:
+                logger.error(
+                    "remote_producer_snapshot_corrupt",
+                    partition=str(log.topic_id_partition),
+                    error=error.message,
+                )
+                snapshot = None
+        if snapshot is None and last is not None:
             # Without the open transactions, their records would count as committed.
             producers = await SegmentPrefix(self._metadata, self._storage).producers(
                 last, last.end_offset, LeaderEpochCache(epochs), start

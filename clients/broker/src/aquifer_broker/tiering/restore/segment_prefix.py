@@ -6,7 +6,6 @@ describe its end, so the state at an earlier offset is rebuilt from an older sna
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 import structlog
@@ -33,6 +32,8 @@ logger = structlog.get_logger(__name__)
 
 _READ_BYTES: Final = 4 << 20
 _CALL_TIMEOUT_S: Final = 30.0
+_MAX_REPLAY_MS: Final = 3_600_000
+"""How far back a log without snapshots is read. It is four times the longest transaction that Kafka allows by default."""
 
 
 class _Part(NamedTuple):
@@ -116,15 +117,22 @@ class SegmentPrefix:
             if before.end_offset <= min(
                 readable_until(before, epochs.entries, offset), last.last_offset
             ):
-                return await self._snapshot_of(before), parts
+                if (producers := await self._snapshot_of(before)) is not None:
+                    return producers, parts
+                if before.max_timestamp_ms < parts[-1].segment.max_timestamp_ms - _MAX_REPLAY_MS:
+                    break
             parts.insert(0, _Part(before, offset))
         return ProducerState(parts[0].segment.start_offset), parts
 
-    async def _snapshot_of(self, segment: RemoteLogSegmentMetadata) -> ProducerState:
-        """Returns the producer state at the end of a segment. Without a usable snapshot it is empty: a retried batch may be duplicated, but the follower can start."""
-        snapshot = None
-        with suppress(RemoteResourceNotFoundError, CorruptDataError):
+    async def _snapshot_of(self, segment: RemoteLogSegmentMetadata) -> ProducerState | None:
+        """Returns the producer state at the end of a segment, or None if it has no usable snapshot.
+
+        That of a lost segment is empty: a retried batch may be duplicated, but the follower can start.
+        """
+        try:
             snapshot = await fetch_producer_snapshot(self._storage, segment)
+        except (RemoteResourceNotFoundError, CorruptDataError):
+            return ProducerState(segment.end_offset + 1)
         if snapshot is not None:
             try:
                 return ProducerState.from_snapshot(segment.end_offset + 1, snapshot)
@@ -134,7 +142,7 @@ class SegmentPrefix:
                     partition=str(segment.topic_id_partition),
                     error=error.message,
                 )
-        return ProducerState(segment.end_offset + 1)
+        return None
 
     async def _replay(self, producers: ProducerState, parts: Sequence[_Part]) -> None:
         for segment, last_offset in parts:
