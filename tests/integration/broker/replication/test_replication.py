@@ -5,6 +5,8 @@ import datetime
 
 import pytest
 from aquifer_broker.config.keys.replication_keys import RACK_AWARE_SELECTOR
+from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
+from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.peers.messages import REQUEST_HEADER, RequestKind
 from aquifer_broker.protocol.versions import ApiKey
@@ -197,6 +199,27 @@ async def test_delete_records_reaches_live_and_returning_followers(cluster):
     await cluster.start(3)
     await cluster.until_isr(1, 2, 3)
     assert (cluster.log(3).log_start_offset, cluster.log(3).log_end_offset) == (6, 12)
+
+
+async def test_a_follower_confirms_a_log_start_only_once_it_is_on_its_disk(cluster, monkeypatch):
+    await cluster.start(1, 2)
+    topic = await cluster.create(1, 2)
+    await produce(topic, client_batch(4))
+    checkpoint = cluster.log(2).directory.parent / "log-start-offset-checkpoint"
+    save = DirCheckpoints.save
+
+    def fail_on_follower(checkpoints):
+        if checkpoints._path == checkpoint.parent:
+            raise TooManyOpenFilesError("no descriptor is free")
+        save(checkpoints)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(DirCheckpoints, "save", fail_on_follower)
+        refused = await topic.delete_records(2, datetime.timedelta(seconds=1))
+    assert refused.error_code is ErrorCode.request_timed_out
+
+    assert (await topic.delete_records(2)).low_watermark == 2
+    assert "t 0 2" in checkpoint.read_text().splitlines()
 
 
 async def test_consumer_is_sent_to_the_follower_in_its_rack(cluster):

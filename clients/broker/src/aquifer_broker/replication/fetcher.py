@@ -280,12 +280,18 @@ class ReplicaFetcher:
 
     async def _save_start(self, followed: _Followed, before: int) -> None:
         """Checkpoints a log start before the leader hears of it. Otherwise a crash and an election would undo DeleteRecords."""
-        try:
-            await self._context.write_checkpoints()
-        except Exception as error:
-            self._fail(followed, error)
-        followed.earlier_starts.remove(before)
-        self._send_soon(followed)
+        while followed.follower.is_current:
+            try:
+                await self._context.write_checkpoints()
+            except Exception as error:
+                self._fail(followed, error)
+                await asyncio.sleep(self._backoff_max_s)
+                continue
+            # An offline log dir gets no checkpoint.
+            if followed.follower.log.is_online:
+                followed.earlier_starts.remove(before)
+                self._send_soon(followed)
+            return
 
     async def _bootstrap(self, follower: FollowerLog, leader_start_offset: int) -> None:
         async with self._bootstraps:
