@@ -8,6 +8,7 @@ from aquifer_core.errors import CorruptDataError, UnavailableError
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.recovery.copied_fates import SqlKeptStartCopies
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, save_state
@@ -141,6 +142,24 @@ async def test_a_declared_deletion_that_failed_takes_nothing_from_a_later_one(se
 
     assert await now.deleted() == (0, 60)
     assert await now.kept_hours(segment) == 24
+
+
+@pytest.mark.wide
+async def test_a_declared_deletion_that_failed_hides_nothing_once_tiering_ends(
+    service, age, metadata_database
+):
+    now = service(DAY)
+    await now.tier(0, 99)
+    await now.delete(10)
+    await now.declare(60)
+    await age(2 * DAY)
+    assert await now.deleted() == (60, 60)
+
+    await metadata_database.write(
+        lambda connection: now.fates.tiering_ends(connection, to_uuid(now.where.topic_id))
+    )
+
+    assert await now.deleted() == (10, 10)
 
 
 @pytest.mark.wide

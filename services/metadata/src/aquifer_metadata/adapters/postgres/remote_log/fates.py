@@ -57,6 +57,9 @@ _SAVE: Final = text("""
 INSERT INTO kept_start SELECT * FROM jsonb_populate_recordset(NULL::kept_start, CAST(:rows AS jsonb))
 ON CONFLICT (topic_id, partition) DO UPDATE SET (start_offset, steps, topic) = (excluded.start_offset, excluded.steps, excluded.topic)
 """)
+_WITH_STEPS: Final = text(
+    "SELECT topic_id, partition FROM kept_start WHERE topic_id = :topic_id AND steps <> '[]'"
+)
 _UNRECORDED: Final = text(f"""
 SELECT topic_id, partition FROM (SELECT topic_id, partition FROM remote_log_partition) q {FATE_JOINS}
 WHERE {_IS_UNRECORDED} AND NOT {DELETION_SUSPENDED} LIMIT 500
@@ -139,6 +142,16 @@ class Fates:
     async def tiering_begins(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
         """Records that the deletions while a topic was not tiered were final, because its first segments can have those records."""
         await self._record_final(connection, _OF_NODES, {"topic_id": topic_id})
+
+    async def tiering_ends(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
+        """Forgets the declared starts that have not come about, because the records below them now go to the trash with all others."""
+        rows = await connection.execute(_WITH_STEPS, {"topic_id": topic_id})
+
+        def confirmed(_: Key, row: Row[Any]) -> KeptStart:
+            kept = self.current(row)
+            return kept if is_being_confirmed(row) else kept.after_fall(row.confirmed_offset)
+
+        await self._change(connection, [(row.topic_id, row.partition) for row in rows], confirmed)
 
     async def kafka_tiering_begins(self, connection: AsyncConnection, keys: Sequence[Key]) -> None:
         """The same for partitions that a broker of Apache Kafka has begun to report. Call it before `log_starts_moved`."""
