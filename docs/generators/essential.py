@@ -64,7 +64,7 @@ ESSENTIAL = {
     ),
     "broker": (
         Essential("node.id", "1", "Unique in the cluster."),
-        Essential("log.dirs", "/var/lib/aquifer/logs", "The default is below `/tmp`."),
+        Essential("log.dirs", "/var/lib/aquifer/logs", "Directories on a lasting disk."),
         Essential("listeners", "PLAINTEXT://:9092", f"Beyond loopback, it needs {_RULE}."),
         Essential(
             "advertised.listeners", "PLAINTEXT://broker-1:9092", "Where Kafka clients reach it."

@@ -10,7 +10,6 @@ MOST_IMPORTANT = {
     "segment.bytes": "A tiered topic's records reach the bucket only when their segment is closed.",
     "default.replication.factor": "With one replica, a lost disk loses the records that are not tiered yet.",
     "min.insync.replicas": "A write with `acks=all` is acknowledged only while this many replicas are in sync.",
-    "log.dirs": "The default does not survive a restart of the machine.",
     "broker.stateless": "The broker keeps nothing on disk, and serves only coordinated topics.",
     "broker.rack": "Names the broker's zone, so that replicas are spread and clients stay in their zone.",
     "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "Deleted records stay in the [trash](../operate/trash.md) for this long.",

@@ -31,7 +31,7 @@ async def kill(cluster, broker_id, _):
 
 
 async def kill_all_and_wipe_one(cluster, broker_id, _):
-    """The wiped broker returns first, and is the only live one until it has reported its logs."""
+    """The wiped broker returns first, and is the only live one until it has reported that it lacks its logs."""
     others = [each for each in BROKER_IDS if each != broker_id]
     await asyncio.gather(*(cluster.kill(f"broker-{each}") for each in BROKER_IDS))
     shutil.rmtree(cluster.log_dir(broker_id))
@@ -39,18 +39,16 @@ async def kill_all_and_wipe_one(cluster, broker_id, _):
     await cluster.fence(broker_id)
     await cluster.broker(broker_id).start()
 
-    def elections_are_over(snapshot):
-        unclean = [
-            topic
-            for topic in snapshot.topics
-            if topic.configs.get("unclean.leader.election.enable") == "true"
-        ]
+    def has_reported(snapshot):
         live = [each.broker_id for each in snapshot.brokers if each.alive]
         return live == [broker_id] and all(
-            each.leader == broker_id for topic in unclean for each in topic.partitions
+            broker_id in each.missing_replicas
+            for topic in snapshot.topics
+            for each in topic.partitions
+            if broker_id in each.directories and each.leader < 0
         )
 
-    await cluster.until(elections_are_over)
+    await cluster.until(has_reported)
     await cluster.start_brokers(*others)
 
 

@@ -101,6 +101,8 @@ class Cluster:
         self.down, self._store_faults = [], store_faults
         self.options = {"metadata": {}, "storage": {}, "manager": {}}
         """Further settings of those services, or of a broker."""
+        self.stand_ins = {}
+        """By broker, the directory on which it runs in place of its disk."""
         for role in roles if layout.has_names else ():
             world.names[f"{role}.test"] = [self.hosts[role + each] for each in suffixes]
 
@@ -115,6 +117,10 @@ class Cluster:
 
     def folder(self, name):
         return world.root / "disks" / f"{name}-of-{self.is_source:d}"
+
+    def folders(self, name):
+        """Returns a process's disk, and then the directory that stands in for it, if any."""
+        return [self.folder(name), *filter(None, [self.stand_ins.get(name)])]
 
     def healthy_brokers(self):
         return [each for each in self.brokers if each in self.ready and each not in self.stalled]
@@ -182,13 +188,14 @@ class Cluster:
     def cut_power(self, name):
         self.kill(name)
         _boots[self.hosts[name]] += 1
-        if self.folder(name).exists():
-            disks.cut_power(self.folder(name))
+        if (folder := self.folders(name)[-1]).exists():
+            disks.cut_power(folder)
 
     def replace_disk(self, name):
         self.kill(name)
         _boots[self.hosts[name]] += 1
-        shutil.rmtree(self.folder(name), ignore_errors=True)
+        for folder in self.folders(name):
+            shutil.rmtree(folder, ignore_errors=True)
 
     def _spawn(self, name):
         self.down = [each for each in self.down if each != name]
@@ -262,7 +269,7 @@ class Cluster:
             **({"broker.rack": zone_of(name), **_REBALANCING} if self.layout.has_zones else {}),
             **self.options.get(name, {}),
             "listeners": f"PLAINTEXT://{self.address(name)}",
-            "log.dirs": str(self.folder(name)),
+            "log.dirs": str(self.folders(name)[-1]),
             "auto.create.topics.enable": "false",
             "aquifer.metadata.endpoints": self.endpoints("metadata"),
         }

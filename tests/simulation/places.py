@@ -45,8 +45,7 @@ class Places:
         return any(_REWRITTEN.search(self._manifest(key)) for key in self.segments(token))
 
     def is_on_disk(self, log, token):
-        folders = map(self._cluster.folder, self._cluster.disks)
-        files = (file for each in folders for file in each.glob(f"{log.name}-*/*.log"))
+        files = (file for _, each in self._disks() for file in each.glob(f"{log.name}-*/*.log"))
         return any(token in file.read_bytes() for file in files)
 
     def cluster_manifest(self):
@@ -108,10 +107,10 @@ class Places:
                 yield Copy(medium, key), tokens_in(self._objects[data_key][0])
 
     def _batches_on_disks(self, log):
-        """Yields each whole batch of a log's replicas, with its broker and partition."""
+        """Yields each whole batch of a log's replicas, with its place and partition."""
         topic_id = str(KafkaUuid(log.topic.topic_id.bytes))
-        for broker in self._cluster.disks:
-            for named in self._cluster.folder(broker).glob(f"{log.name}-*/partition.metadata"):
+        for broker, disk in self._disks():
+            for named in disk.glob(f"{log.name}-*/partition.metadata"):
                 folder = named.parent
                 if topic_id in named.read_text() and not folder.name.endswith("-delete"):
                     number = int(folder.name.removeprefix(f"{log.name}-").partition(".")[0])
@@ -119,6 +118,13 @@ class Places:
                         with suppress(CorruptRecordError):
                             for batch in iter_batches(file.read_bytes()):
                                 yield broker, number, batch
+
+    def _disks(self):
+        """Yields each disk with its place, which is its broker unless the disk only stands in."""
+        for broker in self._cluster.disks:
+            yield from zip(
+                (broker, f"stand-in of {broker}"), self._cluster.folders(broker), strict=False
+            )
 
     def _manifest(self, key):
         return self._objects.get(key.removesuffix(".log") + ".manifest", (b"",))[0]

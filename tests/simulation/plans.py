@@ -18,7 +18,7 @@ from simulation.families import (
 )
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
-from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
+from simulation.operations import absent_disks, events, links, records, registry, settings, trash  # noqa: F401
 from simulation.plan import ANY, LIVES_PER_RUN, Plan, in_runs
 from simulation.states import STATES
 
@@ -31,6 +31,8 @@ _RARE_EVENTS = {
     "roll_back_disk": ("stop_broker", "replace_disk", "roll_back_database"),
     "roll_back_disks": ("hours_pass", "stop_storage", "lose_database"),
     "broker_clock_ahead": ("crash_broker", "stop_metadata", "replace_disk"),
+    "unmount_disk": ("stop_broker", "crash_broker", "replace_disk", "hours_pass"),
+    "start_twin": ("stop_broker", "cut_power", "stop_metadata", "lose_database"),
 }
 _ROUNDS_PER_RUN = 8
 _DRASTIC = ("delete_topic", "delete_link", "shorten_retention")

@@ -5,7 +5,7 @@ A test fails for one that is missing here, and the enumeration fails if it does 
 
 SIMULATED = """
 produce, consume, rebalance, scrub, topics create, topics delete, topics alter, trash restore, trash empty, store waive, partitions run-task,
-partitions pause, partitions resume, groups reset, transactions abort, transactions commit, brokers drain, brokers remove,
+partitions pause, partitions resume, groups reset, transactions abort, transactions commit, brokers drain, brokers remove, brokers accept-loss,
 link create, link alter, link catch-up, link promote, link unfence, link delete, access confirm, metadata rebuild, metadata confirm, kafka forget,
 PRODUCE, OFFSET_COMMIT, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CREATE_TOPICS, DELETE_TOPICS, DELETE_RECORDS,
 INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, END_TXN, TXN_OFFSET_COMMIT, CREATE_ACLS, DELETE_GROUPS,

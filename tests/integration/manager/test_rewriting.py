@@ -159,6 +159,7 @@ async def test_a_leader_based_topic_is_merged_and_refuses_compaction(
         await cluster.stop(1)
         cluster.lose_disks(1)
         await cluster.start_broker(1, BROKER)
+        await cluster.accept_lost_disks(1)
         assert await cluster.everything() == before
         refused = await cluster.run("aquifer topics alter t --set cleanup.policy=compact")
         assert "diskless.mode=coordinator" in refused.err + refused.out

@@ -271,6 +271,7 @@ async def test_lost_metadata_is_never_taken_for_empty_and_is_rebuilt(cluster, lo
         for directory in cluster.log_dir(1).glob(f"{DEFAULT_NAME}-*"):
             shutil.rmtree(directory)
         await cluster.start_broker(1)
+        await cluster.accept_lost_disks(1)
         for cache in (cluster.root / "manager", cluster.root):
             async with cluster.client(log_dir=cache) as client:
                 with pytest.raises(RemoteStorageUnavailableError, match="metadata rebuild"):

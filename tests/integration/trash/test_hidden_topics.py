@@ -262,7 +262,8 @@ async def test_a_restore_fails_if_the_broker_finds_its_log_gone_during_the_audit
 
     done = await cluster.json("aquifer trash restore classic", exit_code=1)
 
-    assert [each["code"] for each in done["findings"]] == ["log_end_fell"]
+    assert done["topic"] == "classic"
+    await cluster.until_errors("log_missing")
 
 
 @pytest.mark.wide
@@ -290,7 +291,7 @@ async def test_a_listing_counts_a_log_that_is_on_its_way_to_the_trash(cluster, m
 
 
 @pytest.mark.wide
-async def test_a_replica_that_lost_its_log_in_the_trash_serves_after_the_restore(cluster):
+async def test_a_replica_that_lost_its_log_in_the_trash_serves_once_it_is_given_up(cluster):
     await cluster.create("classic")
     await cluster.write("classic")
     await cluster.until_errors()
@@ -299,8 +300,9 @@ async def test_a_replica_that_lost_its_log_in_the_trash_serves_after_the_restore
     [hidden] = await eventually(lambda: [e for e in services.partitions.hosted() if e.is_leader])
     shutil.rmtree(hidden.log.directory, ignore_errors=True)
     services.logs._trash.give_up(hidden.topic_id_partition)
-    await eventually(lambda: services.view.hosted_topics()[0].partitions[0].offline_replicas)
+    await cluster.until_errors("log_missing")
+    await cluster.json("aquifer trash restore classic", exit_code=1)
 
-    done = await cluster.json("aquifer trash restore classic", exit_code=1)
+    await cluster.accept_lost_disks(1)
 
-    assert [each["code"] for each in done["findings"]] == ["log_end_fell"]
+    assert await cluster.produce("classic", [b"next"]) == [10]

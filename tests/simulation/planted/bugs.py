@@ -2,9 +2,7 @@
 
 from simulation.planted.planting import Bug
 
-_LOST_DISKS = (
-    "disks/single_replica+single_replica/produce,replace_disk,replace_disk,replace_disk,-,produce"
-)
+_OLD_DISKS = "disks/single_replica+single_replica/roll_back_disks,produce,roll_back_disks,-,produce"
 _LOST_LOCAL_SEGMENT = "disks/tiered+tiered+tiered+tiered/use_defaults,hours_pass,produce,hours_pass,produce,lose_segment,accept_loss,set_local_limits"
 _CUT_OFF_BROKER = "stateless+zones/cuts/broker.to.all-storage"
 
@@ -35,6 +33,15 @@ BUGS = (
         new="offset <= self._latest.get(key)",
         rule=1,
         scenario="stateless/in_wal_files/delete_topic,produce,produce,produce,produce,produce,restore,produce,enable_compaction",
+    ),
+    Bug(
+        name="empty-directory-is-served",
+        description="A broker whose disk is not mounted begins its logs again.",
+        module="aquifer_broker.log.manager",
+        old="if directory is None or self.is_given_up_for_space(partition):",
+        new="if directory != partition:",
+        rule=1,
+        scenario="disks/single_replica+single_replica/unmount_disk,start_twin,unmount_disk,produce",
     ),
     Bug(
         name="trash-drops-untiered-records",
@@ -250,7 +257,7 @@ BUGS = (
         old="in _STATEMENTS:",
         new="in _STATEMENTS[:2] + _STATEMENTS[3:]:",
         rule=2,
-        scenario=_LOST_DISKS,
+        scenario=_OLD_DISKS,
     ),
     Bug(
         name="restore-forgets-offsets",
@@ -349,7 +356,7 @@ BUGS = (
         old="*findings, *survey.findings, *others",
         new="*findings, *others",
         rule=5,
-        scenario=_LOST_DISKS,
+        scenario=_OLD_DISKS,
     ),
     Bug(
         name="status-misses-other-partitions",
@@ -358,7 +365,7 @@ BUGS = (
         old="list(map(finding_from_pb, report.findings))",
         new="[e for e in map(finding_from_pb, report.findings) if not any(n for _, n in e.partitions)]",
         rule=5,
-        scenario=_LOST_DISKS,
+        scenario=_OLD_DISKS,
     ),
     Bug(
         name="late-records-go-unnoticed",

@@ -103,12 +103,21 @@ class Operator:
 
     async def _follow(self, finding):
         commands = commands_in(finding["remedy"])
+        if finding["code"] == "log_missing":
+            await self._give_up_logs(*commands)
+            return
         if finding["code"] == "transaction_hanging":
             [where] = finding["partitions"]
             place = f"--topic={where['topic']}", f"--partition={where['partition']}"
             verb = "commit" if self._was_committed(finding, where) else "abort"
             commands = [[*each, *place] for each in commands if verb in each]
         await self.run(commands)
+
+    async def _give_up_logs(self, words):
+        """Gives up the logs that are still missing although every disk is back. The command lists them all, and a finding only five."""
+        outcome = await self._site.aquifer(*words, "--apply", "--json")
+        for log in json.loads(outcome.out)["logs"] if outcome.code == 0 else ():
+            self.noticed_s[log["topic"], log["partition"]] = world.now_s
 
     async def run(self, commands):
         """Runs commands, and the further scrubs that a scrub prints."""

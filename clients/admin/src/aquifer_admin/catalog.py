@@ -23,7 +23,7 @@ _PANELS: Final = {
         "cost": "Estimate what each topic costs a month, and what it would cost as another kind.",
     },
     "Brokers and access": {
-        "brokers": "List brokers with their load, and retire them.",
+        "brokers": "List brokers with their load, retire them, and give up their lost logs.",
         "rebalance": "Spread replicas and leaders over brokers and racks, or change a topic's replication factor.",
         "users": "List, create and delete SCRAM users.",
         "acls": "List, create, delete and explain ACLs.",

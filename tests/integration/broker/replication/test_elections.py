@@ -68,18 +68,19 @@ async def test_a_last_leader_that_lost_records_waits_for_the_complete_replica(no
 
     def lost_log_dir(folder):
         shutil.rmtree(folder.parent)
-        return {"aquifer_lost_log_dirs": str(dir_ids[folder.parent])}
 
     await cluster.create(1, 2)
     await cluster.produce(b"a", b"b")
     for damage in (power_cut, empty_segment, shutil.rmtree, empty_disk, lost_log_dir):
         folder = cluster.log(1).directory
-        dir_ids = {path: id_ for path, id_, _ in cluster.nodes[1].services.logs.log_dir_states()}
         await cluster.stop(2, 1)
-        await cluster.start(1, **damage(folder) or {})
-        await cluster.until(
-            leader=NO_LEADER, isr=(), log_ends={1: LogEnd(leader_epoch=-1, offset=0)}
-        )
+        damage(folder)
+        await cluster.start(1)
+        if damage in (power_cut, empty_segment):
+            reported = {"log_ends": {1: LogEnd(leader_epoch=-1, offset=0)}}
+        else:
+            reported = {"offline_replicas": (1,), "log_ends": {}}
+        await cluster.until(leader=NO_LEADER, isr=(), **reported)
         await cluster.start(2)
         await cluster.until(leader=2, isr=(1, 2))
         await eventually(lambda: cluster.log(1).log_end_offset == 2)

@@ -238,13 +238,15 @@ async def test_tiered_records_keep_their_outcome_when_the_disk_is_lost(tmp_path,
             await producer.send("t", b"lost")
             await finish(producer, commit=not commit)
         await eventually(lambda: log.highest_offset_in_remote_storage == 1)
+        resumed = log.high_watermark
         await cluster.stop(1)
         cluster.lose_disks(1)
         await cluster.start(1)
+        await cluster.accept_lost_disks(1)
 
         node = cluster.nodes[1]
         # The restarted coordinator may repeat its last markers.
-        await eventually(lambda: node.services.logs.get("t", 0).last_stable_offset >= 4)
+        await eventually(lambda: node.services.logs.get("t", 0).last_stable_offset >= resumed + 2)
         assert await read_committed(bootstrap(node), "t") == [b"commits"]
 
 
@@ -276,6 +278,7 @@ async def test_a_cold_read_stops_at_a_transaction_whose_marker_is_not_restored_y
         with monkeypatch.context() as delayed:
             delayed.setattr(MarkerWriter, "restore", not_yet)
             await cluster.start(1)
+            await cluster.accept_lost_disks(1)
             assert await read_committed(bootstrap(cluster.nodes[1]), "t") == [b"before"]
         await hanging(cluster.nodes[1])
         await eventually(lambda: cluster.nodes[1].services.logs.get("t", 0).last_stable_offset > 2)

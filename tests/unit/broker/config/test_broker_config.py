@@ -43,7 +43,6 @@ STATELESS = {key: value for key, value in TIERED.items() if key != "node.id"} | 
     [
         ("node.id", "1", "gets its id from the metadata service"),
         ("broker.id", "1", "gets its id from the metadata service"),
-        ("aquifer.lost.log.dirs", "AAAAAAAAAAAAAAAAAAAAZw", "has no logs to lose"),
         ("remote.log.storage.enable", "false", "set remote.log.storage.enable=true"),
         ("log.dirs", "/data/stateless.scratch/a", "use another one"),
     ],

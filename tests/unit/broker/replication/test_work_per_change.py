@@ -126,8 +126,11 @@ async def test_healthy_replicas_are_not_examined_again_until_they_change(broker,
     examined, get = [], broker.logs.get
     monkeypatch.setattr(broker.logs, "get", lambda *key: examined.append(key[0]) or get(*key))
     async with reporter.loop:
+        await eventually(lambda: len(broker.reports) == 4)  # Each tells its log dir.
+        examined.clear()
         await eventually(lambda: "failing" in examined)
         examined.clear()
+        broker.reports.clear()
         leaderless = replace(failing.partitions[0], leader=NO_LEADER, leader_epoch=1)
         await broker.apply(replace(failing, partitions=(leaderless,)))
         await eventually(lambda: broker.reports)

@@ -1,16 +1,18 @@
-"""`aquifer brokers`: list, drain and remove brokers."""
+"""`aquifer brokers`: list, drain and remove brokers, and give up the logs that they lack."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Annotated
 
 import typer
+from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.moves.load import BrokerLoad
 from aquifer_admin.moves.retirement import drain_brokers, keep_brokers, remove_broker
 from aquifer_admin.output.documents import Document, kafka_fields
 from aquifer_admin.output.values import counted
+from aquifer_admin.recovery.missing_logs import MissingLog, find_missing_logs, give_up_logs
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import command
@@ -19,7 +21,10 @@ from aquifer_admin.terminal.move_reports import cancellation_report, moves_repor
 from aquifer_admin.terminal.render import Column, Report, stacked, table, with_notices
 from aquifer_admin.views.lookup import read_clusters
 
-app = typer.Typer(help="List brokers with their load, and retire them.", no_args_is_help=True)
+app = typer.Typer(
+    help="List brokers with their load, retire them, and give up their lost logs.",
+    no_args_is_help=True,
+)
 
 _BROKER = (
     Column(key="broker_id", header="BROKER", justify="right"),
@@ -33,6 +38,12 @@ _BROKER = (
     Column(key="log_bytes", header="LOG BYTES", show=as_bytes, justify="right"),
 )
 _OF_KAFKA = tuple(column for column in _BROKER if column.key not in ("stateless", "homes"))
+_MISSING_LOG = (
+    Column(key="broker_id", header="BROKER", justify="right"),
+    Column(key="name", header="PARTITION", wraps=True),
+    Column(key="directory_id", header="DIRECTORY ID"),
+    Column(key="lost", header="OFFSETS LOST", wraps=True),
+)
 
 
 @command(app, "list", asks_kafka=True, on_read_replica=True)
@@ -101,6 +112,52 @@ async def remove(
         document={"broker_id": broker_id, "removed": True},
         body=stacked(f"Removed broker {broker_id}. Its disks are no longer needed."),
     )
+
+
+@command(app, "accept-loss", kafka_tool="kafka-leader-election.sh --election-type UNCLEAN")
+async def accept_loss(
+    session: Session,
+    broker_ids: Annotated[
+        list[int], typer.Argument(metavar="BROKER...", min=0, max=MAX_INT32, help="Broker ids.")
+    ],
+    *,
+    topics: Annotated[
+        list[str] | None,
+        typer.Option("--topic", help="Only this topic, live or in the trash. Repeatable."),
+    ] = None,
+    apply: Apply = False,
+) -> Report:
+    """Give up the logs that brokers lack, because their disk or directory is gone for good.
+
+    Shows the records that are lost; --apply lets the partitions go on without them.
+    """
+    found = await find_missing_logs(session, broker_ids, topics or ())
+    logs = await give_up_logs(session, found) if apply else found
+    document = {"applied": apply, "logs": list(map(asdict, logs))}
+    if not logs:
+        return Report(document=document, body=stacked("No partition waits for a missing log."))
+    rows = [
+        asdict(log)
+        | {"name": f"{log.topic}-{log.partition}" + (" in the trash" if log.in_trash else "")}
+        | {"lost": _lost_offsets(log)}
+        for log in logs
+    ]
+    note = (
+        f"Gave up {counted(len(logs), 'log')}. New records follow the highest offset that is known."
+        if apply
+        else "Nothing was changed. If the disk still exists, mount it and restart the broker, which loses nothing."
+        " Otherwise repeat this command with --apply."
+    )
+    shown = table("Logs given up" if apply else "Missing logs", _MISSING_LOG, rows)
+    return Report(document=document, body=stacked(shown, note))
+
+
+def _lost_offsets(log: MissingLog) -> str:
+    known = range(log.kept_end_offset, log.known_end_offset)
+    text = f"{offsets_text(known)}, and any later" if known else f"any from {known.start}"
+    if log.may_be_on:
+        text += f", unless broker {' or '.join(map(str, log.may_be_on))} returns with them"
+    return text
 
 
 def _next_steps(brokers: Sequence[BrokerLoad]) -> Iterator[str]:

@@ -179,6 +179,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
             *health.findings,
             *apache_findings(clusters.apache, snapshot),
             *tiering_findings(due),
+            *replicas.missing_log_findings(snapshot),
             *replicas.hidden_replica_findings(snapshot),
             *audit_hidden(snapshot).findings,
             *default_findings(snapshot.defaults, snapshot.topics),

@@ -8,6 +8,7 @@ from enum import StrEnum
 from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.moves.progress import MoveInProgress
 from aquifer_admin.output.values import counted
@@ -34,6 +35,7 @@ class UnhealthyPartition:
     isr: Sequence[int] = ()
     waiting_for: Sequence[int] = ()
     failed_disks: Sequence[int] = ()
+    missing_logs: Sequence[int] = ()
 
 
 def is_under_replicated(partition: PartitionInfo) -> bool:
@@ -56,6 +58,7 @@ def unhealthy_partitions(snapshot: Snapshot) -> list[UnhealthyPartition]:
             if _is_recovering(partition, able)
             else _waiting_for(topic, partition),
             failed_disks=list(partition.offline_replicas),
+            missing_logs=_lacking_brokers(partition),
         )
         for topic in snapshot.topics
         for partition in topic.partitions
@@ -72,10 +75,11 @@ def count_leaderless(snapshot: Snapshot) -> int:
 
 
 def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Finding]:
-    """Yields a finding for each state and remedy."""
+    """Yields a finding for each state and remedy. `missing_log_findings` has those of partitions that wait for a missing log."""
     by_state = defaultdict(list)
     for row in unhealthy:
-        by_state[row.state, row.coordinated].append(row)
+        if not row.missing_logs:
+            by_state[row.state, row.coordinated].append(row)
     leaderless = sum(row.state is not PartitionCondition.UNDER_REPLICATED for row in unhealthy)
     for (state, coordinated), rows in by_state.items():
         awaited = sorted({number for row in rows for number in row.waiting_for})
@@ -98,6 +102,29 @@ def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Findin
             )
 
 
+def missing_log_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    """Yields a finding if partitions, live or in the trash, wait for logs that their brokers lack."""
+    waiting = [
+        (topic, partition)
+        for topic in snapshot.hosted_topics
+        for partition in topic.partitions
+        if _lacking_brokers(partition)
+    ]
+    if not waiting:
+        return
+    lacking = sorted({number for _, info in waiting for number in info.missing_replicas})
+    topic, info = waiting[0]
+    name = f"{topic.name}-{info.partition}" + (" in the trash" if topic.is_hidden else "")
+    yield FindingCode.LOG_MISSING.found(
+        _brokers(lacking),
+        f"{counted(len(waiting), 'partition')}, such as {name}, {'is' if len(waiting) == 1 else 'are'} offline,"
+        f" because the last in-sync copy is no longer in the log.dirs of {_brokers(lacking)}",
+        "mount the disk, or stop the second machine that has the same node.id, and restart the broker. If the copy is"
+        f" gone for good, see what that costs with `aquifer brokers accept-loss {shell_arguments(*lacking)}`",
+        ((topic.name, info.partition) for topic, info in waiting if not topic.is_hidden),
+    )
+
+
 def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Yields a finding if topics in the trash lack replicas. No client waits for them, so it is a warning even without a leader."""
     lacking = [
@@ -105,12 +132,20 @@ def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
         for topic in snapshot.hidden_topics
         if not is_coordinated(topic.configs)
         for partition in topic.partitions
-        if partition.leader < 0 or is_under_replicated(partition)
+        if (partition.leader < 0 or is_under_replicated(partition))
+        and not _lacking_brokers(partition)
     ]
     if lacking:
         awaited = sorted({number for pair in lacking for number in _waiting_for(*pair)})
         remedy = f"start {_brokers(awaited)}, or wait while the replicas there catch up"
-        if crowded := sorted({number for _, info in lacking for number in info.offline_replicas}):
+        if crowded := sorted(
+            {
+                number
+                for _, info in lacking
+                for number in info.offline_replicas
+                if number not in info.missing_replicas
+            }
+        ):
             remedy = f"make room on the disks of {_brokers(crowded)}: a nearly full one gives up deleted topics"
         yield FindingCode.PARTITION_UNDER_REPLICATED.found(
             "trash",
@@ -165,11 +200,20 @@ def _state(partition: PartitionInfo, able: set[int]) -> PartitionCondition:
     return PartitionCondition.UNDER_REPLICATED
 
 
+def _lacking_brokers(partition: PartitionInfo) -> list[int]:
+    """Returns the brokers whose missing logs keep a partition offline. There are none while a broker that may stand in has yet to return."""
+    unreported = [each for each in partition.possibly_complete if each not in partition.log_ends]
+    return unreported if partition.missing_replicas.keys() >= {*unreported} else []
+
+
 def _waiting_for(topic: TopicInfo, partition: PartitionInfo) -> list[int]:
     if is_coordinated(topic.configs):
         return []
     if partition.leader >= 0:
         return [broker_id for broker_id in partition.replicas if broker_id not in partition.isr]
-    unreported = [replica for replica in partition.replicas if replica not in partition.log_ends]
+    if lacking := _lacking_brokers(partition):
+        return lacking
+    reported = {*partition.log_ends, *partition.missing_replicas}
+    unreported = [replica for replica in partition.replicas if replica not in reported]
     possibly_complete = [replica for replica in unreported if replica in partition.last_known_isr]
     return list(partition.isr) or possibly_complete or unreported

@@ -107,6 +107,9 @@ class Metadata(Peer):
 
         stub = ClusterMetadataServiceStub(self.channel)
         self.remove_broker = Unary(self, stub.RemoveBroker, pb.RemoveBrokerRequest, once=True)
+        self.give_up_replicas = Unary(
+            self, stub.GiveUpReplicas, pb.GiveUpReplicasRequest, once=True
+        )
         self.describe_clocks = Unary(self, stub.DescribeClocks, pb.DescribeClocksRequest)
         self._create_topics = Unary(self, stub.CreateTopics, pb.CreateTopicsRequest, once=True)
         self._delete_topics = Unary(self, stub.DeleteTopics, pb.DeleteTopicsRequest, once=True)

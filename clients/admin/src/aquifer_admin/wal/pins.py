@@ -12,7 +12,8 @@ from aquifer_admin.wal.journal import LISTING_TIMEOUT_S
 WAITING_FOR: Final[dict[str, str]] = {
     PinReason.GRACE_PERIOD: "the floor to pass its files",
     PinReason.NOT_RELEASED: "its records to be tiered, and the leader's report",
-    PinReason.NO_LEADER: "a leader; start the partition's brokers",
+    PinReason.NO_LEADER: "a leader; see `aquifer status`",
+    PinReason.LOSS_NOT_ACCEPTED: "the loss of its records to be accepted; see `aquifer status`",
     PinReason.NO_COORDINATOR: "a coordinator; see `aquifer status`",
     PinReason.EXPIRATION_PAUSED: "`aquifer metadata confirm --apply`",
     PinReason.TOPIC_DELETING: "a manager to start the topic's deletion",

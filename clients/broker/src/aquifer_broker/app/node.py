@@ -51,6 +51,7 @@ from aquifer_broker.cluster.topic_kind import has_coordinated_topics, kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins, check_plugins
+from aquifer_broker.config.settings import missing_setting
 from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation
@@ -123,6 +124,12 @@ class BrokerNode:
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> "BrokerNode":
+        if not (self.config.log_dirs or self.config.is_stateless):
+            raise missing_setting(
+                "log.dirs",
+                "set it to a directory on a lasting disk, or set broker.stateless=true;"
+                " a broker that has run without this setting has its logs in /tmp/kafka-logs",
+            )
         for key in self.config.unknown_keys:
             logger.warning("unknown_key", key=key)
         for key, instead in self.config.keys_without_effect.items():
@@ -241,9 +248,9 @@ class BrokerNode:
             # Before the end of the lease, which ends this broker's leadership.
             starting.push_async_callback(components.tiering.flush_log_starts)
         await claim.release()
-        election_loops = () if components.read_replica else parts.election_loops(base)
-        for loop in (*election_loops, services.producer_ids.loop):
-            await enter(loop)
+        if not components.read_replica:
+            await parts.start_elections(starting, base)
+        await enter(services.producer_ids.loop)
         await self._start_fitness_checks(starting, components, lease)
         await self._await_registration(starting, lease, components)
         if components.metadata_topic is not None:
@@ -438,6 +445,7 @@ class BrokerNode:
                 topology.REPLICATION_FEATURE,
                 TRANSACTIONS_FEATURE,
                 topology.LEADER_RECOVERY_FEATURE,
+                topology.DIRECTORIES_FEATURE,
                 CHECKED_MARKERS_FEATURE,
                 TOPIC_IDS_FEATURE,
                 topology.YIELDING_FEATURE,

@@ -97,7 +97,6 @@ def log_manager(
         default_config=config.log_defaults,
         settings=replace(config.read(LogManagerSettings), cleaner=config.read(CleanerSettings)),
         clock=clock,
-        lost_log_dirs=config.lost_log_dirs,
         declare_starts=declare_starts,
         ask_fates=partial(ask_fates, metadata) if metadata else None,
     )
@@ -244,17 +243,20 @@ def group_loops(base: Foundation, coordinators: Coordinators) -> Iterator[Superv
     yield SupervisedLoop("share lock expiry", coordinators.shares.sweep, interval_s=0.5)
 
 
-def election_loops(base: Foundation) -> Iterator[SupervisedLoop]:
-    """Reports of the local replicas, and the return of leadership to preferred ones."""
+async def start_elections(starting: AsyncExitStack, base: Foundation) -> None:
+    """Starts the reports of the local replicas, and the return of leadership to preferred ones."""
     config = base.config
     reporter = ReplicaReporter(
         node_id=config.node_id, view=base.view, logs=base.logs, metadata=base.metadata
     )
     base.partitions.on_checked(reporter.loop.wake)
-    yield reporter.loop
+    starting.push_async_callback(reporter.send_last)
+    await starting.enter_async_context(reporter.loop)
     if config.auto_leader_rebalance:
-        yield SupervisedLoop(
-            "leader rebalance",
-            partial(reclaim_leadership, config.node_id, base.view, base.metadata),
-            interval_s=config.leader_imbalance_check_interval_s,
+        await starting.enter_async_context(
+            SupervisedLoop(
+                "leader rebalance",
+                partial(reclaim_leadership, config.node_id, base.view, base.metadata),
+                interval_s=config.leader_imbalance_check_interval_s,
+            )
         )

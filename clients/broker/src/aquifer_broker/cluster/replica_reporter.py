@@ -3,14 +3,17 @@
 import asyncio
 from functools import partial
 from typing import Final
+from weakref import WeakSet
 
+import structlog
 from aquifer_core.cluster_metadata.topology import (
     NO_LEADER,
     PartitionInfo,
     ReplicaReport,
     TopicInfo,
 )
-from aquifer_core.ids import KafkaUuid
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata
@@ -22,7 +25,10 @@ from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.presence import presence_of
 from aquifer_broker.log.synced_epoch import read_log_end
 
+logger = structlog.get_logger(__name__)
+
 _BATCH_SIZE: Final = 1_000
+_LAST_REPORT_S: Final = 2.0
 
 
 class ReplicaReporter:
@@ -43,6 +49,11 @@ class ReplicaReporter:
         self._first_ends: dict[KafkaUuid, dict[tuple[int, int], int]] = {}
         # By hidden topic, the partitions and leader epochs whose end the cluster has been told.
         self._told_ends: dict[KafkaUuid, set[tuple[int, int]]] = {}
+        # By topic and partition, the high watermarks that the cluster has been told, and those that are being watched.
+        self._told_watermarks: dict[KafkaUuid, dict[int, int]] = {}
+        self._watched: WeakSet[PartitionLog] = WeakSet()
+        # By topic and partition, the leader epoch, partition epoch and directory of the last report that had one.
+        self._told_directories: dict[KafkaUuid, dict[int, tuple[int, int, str]]] = {}
         self.loop = SupervisedLoop("replica reports", self._send, interval_s=1.0, backoff_max_s=1.0)
         view.on_change(self._view_changed)
         event_loop = asyncio.get_running_loop()
@@ -52,12 +63,25 @@ class ReplicaReporter:
 
         logs.on_log_dir_offline(from_any_thread)
         logs.on_given_up(from_any_thread)
+        logs.on_moved(self._log_moved)
+
+    async def send_last(self) -> None:
+        """Tells where the logs are, and how far the led ones have got, in case their disk does not return. It gives up after a moment."""
+        self._changed = None
+        self._told_directories.clear()
+        try:
+            async with asyncio.timeout(_LAST_REPORT_S):
+                await self._send(is_last=True)
+        except (AquiferError, TimeoutError) as error:
+            logger.warning("last_replica_report_failed", error=str(error))
 
     def _view_changed(self, change: ClusterChange) -> None:
         for topic in change.vacated:
             self._unsettled.pop(topic.topic_id, None)
             self._first_ends.pop(topic.topic_id, None)
             self._told_ends.pop(topic.topic_id, None)
+            self._told_watermarks.pop(topic.topic_id, None)
+            self._told_directories.pop(topic.topic_id, None)
         if self._changed is not None:
             self._changed.update(e.topic_id for e in change.hosted if self._concerns(e, change))
         self.loop.wake()
@@ -73,19 +97,34 @@ class ReplicaReporter:
         self._changed = None
         self.loop.wake()
 
-    async def _send(self) -> None:
+    def _log_moved(self, partition: TopicIdPartition) -> None:
+        if self._changed is not None:
+            self._changed.add(partition.topic_id)
+        self.loop.wake()
+
+    async def _send(self, *, is_last: bool = False) -> None:
         broker_epoch = self._view.broker_epoch
         if broker_epoch < 0 or not self._view.brokers[self._node_id].alive:
             return
         self._take_changes()
-        reports = self._reports()
+        reports = self._reports(is_last=is_last)
         for start in range(0, len(reports), _BATCH_SIZE):
             await self._metadata.report_replicas(
                 self._node_id, broker_epoch, reports[start : start + _BATCH_SIZE]
             )
         for report in reports:
-            if report.log_end and (told := self._told_ends.get(report.topic_id)) is not None:
-                told.add((report.partition, report.leader_epoch))
+            if self._view.hosted_topic(report.topic_id):
+                self._note_told(report)
+
+    def _note_told(self, report: ReplicaReport) -> None:
+        topic_id, number = report.topic_id, report.partition
+        if report.log_end and (told := self._told_ends.get(topic_id)) is not None:
+            told.add((number, report.leader_epoch))
+        if report.high_watermark:
+            self._told_watermarks.setdefault(topic_id, {})[number] = report.high_watermark
+        if report.directory:
+            place = report.leader_epoch, report.partition_epoch, report.directory
+            self._told_directories.setdefault(topic_id, {})[number] = place
 
     def _owes_end(self, topic: TopicInfo, info: PartitionInfo) -> bool:
         """Whether this leader has yet to tell where a hidden log ends. No audit looks at it, and its restore must notice a loss."""
@@ -105,34 +144,42 @@ class ReplicaReporter:
                 current = ends.keys() & map(_state_key, replicas)
                 self._first_ends[topic.topic_id] = {key: ends[key] for key in current}
 
-    def _reports(self) -> list[ReplicaReport]:
+    def _reports(self, *, is_last: bool) -> list[ReplicaReport]:
         reports: list[ReplicaReport] = []
         for topic_id, replicas in tuple(self._unsettled.items()):
             topic = self._view.hosted_topic(topic_id)
-            if topic and (left := [info for info in replicas if not self._is_settled(topic, info)]):
+            if topic and (left := [e for e in replicas if not self._is_settled(topic, e, is_last)]):
                 self._unsettled[topic_id] = left
-                reports += filter(None, (self._report(topic, info) for info in left))
+                reports += filter(None, (self._report(topic, info, is_last) for info in left))
             else:
                 del self._unsettled[topic_id]
         return reports
 
-    def _is_settled(self, topic: TopicInfo, info: PartitionInfo) -> bool:
+    def _is_settled(self, topic: TopicInfo, info: PartitionInfo, is_last: bool) -> bool:
         """Whether there is nothing to report until the partition changes or a log dir fails."""
         if not (presence_of(topic).has_clients or kind_of(topic.configs).is_replicated):
             return True
         awaits_leader = self._owes_end(topic, info) or info.leader_recovering or info.last_known_isr
         if (
             info.leader == NO_LEADER
-            or (info.leader == self._node_id and awaits_leader)
+            or (info.leader == self._node_id and (awaits_leader or is_last))
             or self._node_id in info.offline_replicas
         ):
             return False
         try:
-            return self._logs.has(topic.id_of(info.partition))
+            log = self._logs.log_of(partition := topic.id_of(info.partition))
+            return self._logs.has(partition) if log is None else self._is_recorded(info, log)
         except LogStorageError:
             return False
 
-    def _report(self, topic: TopicInfo, info: PartitionInfo) -> ReplicaReport | None:
+    def _is_recorded(self, info: PartitionInfo, log: PartitionLog) -> bool:
+        """Whether the cluster has been told where a log is. A metadata service of release 0.7.0 never shows that."""
+        directory = str(log.directory_id)
+        told = self._told_directories.get(log.topic_id_partition.topic_id, {}).get(info.partition)
+        is_told = told == (info.leader_epoch, info.partition_epoch, directory)
+        return is_told or info.directories.get(self._node_id) == directory
+
+    def _report(self, topic: TopicInfo, info: PartitionInfo, is_last: bool) -> ReplicaReport | None:
         report = partial(
             ReplicaReport,
             topic_id=topic.topic_id,
@@ -140,14 +187,49 @@ class ReplicaReporter:
             leader_epoch=info.leader_epoch,
             partition_epoch=info.partition_epoch,
         )
+        partition = topic.id_of(info.partition)
+        is_replicated = kind_of(topic.configs).is_replicated
+        if is_replicated and (directory := info.directories.get(self._node_id)):
+            if self._logs.is_given_up_for_space(partition):
+                return report(offline=True, is_erased=True)
+            if self._logs.lacks(partition, directory):
+                if self._node_id in info.missing_replicas:
+                    return None
+                logger.warning("log_missing", partition=str(partition), directory_id=directory)
+                return report(offline=True, is_missing=True)
         try:
-            log = self._logs.log_of(topic.id_of(info.partition))
+            log = self._logs.log_of(partition)
             offline = log is None and not any(online for *_, online in self._logs.log_dir_states())
         except LogStorageError:
             log, offline = None, True
         if offline != (self._node_id in info.offline_replicas):
             return report(offline=offline)
-        return None if log is None else self._report_log(topic, info, log, report)
+        if log is None:
+            return None
+        if is_replicated and not self._is_recorded(info, log):
+            report = partial(report, directory=str(log.directory_id))
+        if is_replicated and self._owes_watermark(info, log, is_last):
+            report = partial(report, high_watermark=log.high_watermark)
+        bare = report()
+        has_news = bare.directory or bare.high_watermark
+        return self._report_log(topic, info, log, report) or (bare if has_news else None)
+
+    def _owes_watermark(self, info: PartitionInfo, log: PartitionLog, is_last: bool) -> bool:
+        """Whether this leader must tell how far it has committed. That shows whether a former ISR member can stand in for its log."""
+        if info.leader != self._node_id or info.leader_recovering:
+            return False
+        if info.last_known_isr and log not in self._watched:
+            self._watched.add(log)
+            self._wake_at_commit(log, log.high_watermark)
+        told = self._told_watermarks.get(log.topic_id_partition.topic_id, {}).get(info.partition, 0)
+        return (is_last or bool(info.last_known_isr)) and log.high_watermark != told
+
+    def _wake_at_commit(self, log: PartitionLog, high_watermark: int) -> None:
+        if log.high_watermark == high_watermark:
+            log.waiters.on_next_change(partial(self._wake_at_commit, log, high_watermark))
+        else:
+            self._watched.discard(log)
+            self.loop.wake()
 
     def _report_log(
         self,
@@ -161,7 +243,11 @@ class ReplicaReporter:
             return None if info.log_ends.get(self._node_id) == end else report(log_end=end)
         if info.leader == self._node_id and info.leader_recovering:
             is_checked = log.checked_epoch == info.leader_epoch
-            return report(resume_offset=log.log_end_offset) if is_checked else None
+            if not is_checked or log.recovery_point < info.min_resume_offset:
+                return None
+            end_offset, skipped = log.log_end_offset, log.losses.skipped
+            count = len(skipped) if skipped.stop == end_offset else 0
+            return report(resume_offset=end_offset, skipped_offsets=count)
         if self._owes_end(topic, info) and log.high_watermark == log.log_end_offset:
             return report(log_end=read_log_end(log))
         if info.leader == self._node_id and info.last_known_isr:

@@ -10,8 +10,6 @@ from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, N
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.config.topic import DEFAULT_PROPERTIES
-from aquifer_core.errors import InvalidRequestError
-from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.config.fallbacks import with_fallbacks
 from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS, definition_of
@@ -49,7 +47,6 @@ class BrokerConfig:
         properties: every property as given in the file, without dynamic overrides.
         unknown_keys: unrecognised keys.
         keys_without_effect: keys that apply to another process, with the setting to use there.
-        lost_log_dirs: ids of the log dirs that the operator declared lost.
         log_defaults: defaults of topic configs.
         security_protocols: the security protocol of each listener, by its name.
         fallbacks: a warning for each key whose unsupported value was replaced. `properties` has the replacement.
@@ -65,7 +62,6 @@ class BrokerConfig:
     security_protocols: Mapping[str, str]
     security: SecurityConfig
     log_dirs: tuple[Path, ...]
-    lost_log_dirs: frozenset[KafkaUuid]
     log_defaults: LogConfig
     remote_storage_enabled: Annotated[bool, "remote.log.storage.enable"]
     metadata_endpoints: Annotated[tuple[str, ...], "aquifer.metadata.endpoints"]
@@ -152,8 +148,7 @@ class BrokerConfig:
             advertised_listeners=_advertised(values, listeners),
             security_protocols=protocols,
             security=parse_security(given, values, protocols, unknown),
-            log_dirs=log_dirs(values, properties),
-            lost_log_dirs=_lost_log_dirs(values),
+            log_dirs=log_dirs(values),
             log_defaults=parse_server_defaults(properties),
         )
 
@@ -256,14 +251,6 @@ def _advertised(values: Mapping[str, Any], listeners: tuple[Listener, ...]) -> t
                 "clients cannot connect to that address; use one at which they can reach this broker",
             )
     return resolved
-
-
-def _lost_log_dirs(values: Mapping[str, Any]) -> frozenset[KafkaUuid]:
-    key = "aquifer.lost.log.dirs"
-    try:
-        return frozenset(map(KafkaUuid.parse, values[key]))
-    except InvalidRequestError as error:
-        raise refusal(key, ",".join(values[key]), f"{error}; expected directory ids") from error
 
 
 def _check_groups(values: Mapping[str, Any]) -> None:

@@ -1,6 +1,6 @@
 """The settings that `broker.stateless` requires or excludes."""
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,26 +19,21 @@ def check_stateless(values: Mapping[str, Any], given: Mapping[str, str]) -> None
             remedy = f"only stateless brokers run as a unit; set {STATELESS}=true, or start each broker with a disk by itself"
             raise refusal(WORKERS, given[WORKERS], remedy)
         return
-    for key, reason in (
-        ("node.id", "gets its id from the metadata service"),
-        ("broker.id", "gets its id from the metadata service"),
-        ("aquifer.lost.log.dirs", "has no logs to lose"),
-    ):
+    for key in ("node.id", "broker.id"):
         if key in given:
-            raise refusal(key, given[key], f"a stateless broker {reason}; remove it or {STATELESS}")
+            remedy = f"a stateless broker gets its id from the metadata service; remove it or {STATELESS}"
+            raise refusal(key, given[key], remedy)
     if not values["remote.log.storage.enable"]:
         remedy = "a stateless broker keeps all records in remote storage; set remote.log.storage.enable=true"
         raise refusal(STATELESS, "true", remedy)
 
 
-def log_dirs(values: Mapping[str, Any], given: Container[str]) -> tuple[Path, ...]:
-    """The configured directories. A stateless broker has no default.
+def log_dirs(values: Mapping[str, Any]) -> tuple[Path, ...]:
+    """The configured directories.
 
     Raises:
         InvalidConfigurationError: A directory is inside a stateless broker's scratch space.
     """
-    if values[STATELESS] and "log.dirs" not in given and "log.dir" not in given:
-        return ()
     paths = tuple(map(Path, values["log.dirs"]))
     for path in paths:
         if SCRATCH_NAME in path.absolute().parts:

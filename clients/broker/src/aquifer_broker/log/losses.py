@@ -16,11 +16,13 @@ class Losses:
     Attributes:
         gaps: Returns the offset ranges that the cluster has recorded as lost. It is set when the partition is hosted.
         load_failure: Why the last attempt to load or update the log has failed; empty after a success.
+        skipped: The offsets that the log has last left out, because their records were on a disk that was given up.
     """
 
     def __init__(self) -> None:
         self.gaps: Callable[[], Sequence[Gap]] = tuple
         self.load_failure = ""
+        self.skipped = range(0)
         self._unreadable = (-1, "", -inf)
 
     def gap_at(self, offset: int) -> Gap | None:

@@ -1,14 +1,15 @@
 """Manages all logs of a broker across its log dirs."""
 
 import asyncio
-from collections.abc import Callable, Collection, Container, Iterable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self
 
 import structlog
 from aquifer_core._concurrency.keyed_locks import KeyedLocks
+from aquifer_core.cluster_metadata.topology import UNKNOWN_DIRECTORY
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -19,7 +20,7 @@ from aquifer_rpc.process.open_files import raise_open_files_limit
 from aquifer_broker.log.append.recent import RecentAppends
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir
+from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir, is_emptied
 from aquifer_broker.log.dirs.log_dir_set import LogDirSet
 from aquifer_broker.log.dirs.moves import FutureLog, LogMoves
 from aquifer_broker.log.dirs.trash import TrashedLog, write_note
@@ -60,7 +61,6 @@ class LogManager:
         default_config: LogConfig | None = None,
         settings: LogManagerSettings | None = None,
         clock: Clock | None = None,
-        lost_log_dirs: Collection[KafkaUuid] = (),
         declare_starts: DeclareStarts = declare_nothing,
         ask_fates: AskFates | None = None,
     ) -> None:
@@ -68,7 +68,6 @@ class LogManager:
 
         Args:
             log_dirs: `log.dirs`.
-            lost_log_dirs: Ids of permanently lost dirs; their partitions may be recreated.
             ask_fates: Says which deleted topics can be restored. Without it, their logs are not kept.
         """
         self.declare_starts: Final = declare_starts
@@ -79,7 +78,6 @@ class LogManager:
             broker_id=broker_id,
             cluster_id=cluster_id,
             on_offline=self._dir_failed,
-            lost=lost_log_dirs,
         )
         self._logs: dict[_Key, PartitionLog] = {}
         self._tails: dict[tuple[Slot, int], Tail] = {}
@@ -94,6 +92,7 @@ class LogManager:
         self._hidden = self._trash.open_logs if self._trash else {}
         self._given_up = self._trash.given_up if self._trash else {}
         self._offline_listeners: list[Callable[[Path], None]] = []
+        self._move_listeners: list[Callable[[TopicIdPartition], None]] = []
         self._config_listeners: list[Callable[[str], None]] = []
         self._maintenance = LogMaintenance(
             logs=lambda: tuple(self._logs.values()),
@@ -163,6 +162,10 @@ class LogManager:
         may_have_lost = self._may_have_lost_records or self._given_up
         return -1 if may_have_lost else self._dirs.previous_broker_epoch()
 
+    def note_missing_log(self) -> None:
+        """Notes that a log which the cluster assigns to this broker is not here, for `previous_broker_epoch`."""
+        self._may_have_lost_records = True
+
     def registered_as(self, broker_epoch: int) -> None:
         """Sets the broker epoch that a clean shutdown records (KIP-966)."""
         self._dirs.broker_epoch = broker_epoch
@@ -198,6 +201,50 @@ class LogManager:
             return self._hidden.get(topic_id_partition)
         log = self.get(topic_id_partition.topic, topic_id_partition.partition)
         return log if log and log.topic_id_partition == topic_id_partition else None
+
+    def is_stored(self, partition: TopicIdPartition) -> bool:
+        """Whether the partition has a directory here, open or not."""
+        return bool(self._copies(partition))
+
+    def is_given_up_for_space(self, partition: TopicIdPartition) -> bool:
+        """Whether a hidden log was given up because its disk is nearly full."""
+        return self._given_up.get(partition) is not None
+
+    def lacks(self, partition: TopicIdPartition, directory: str | None) -> bool:
+        """Whether the log that the cluster has recorded in a dir is not here. A log that is not open costs a look at its directory.
+
+        A log in another dir counts only while the recorded dir is here too, since it has then been moved. Otherwise it may
+        be an older or a newer one, from a time when this broker had other disks.
+        """
+        key = (partition.topic, partition.partition)
+        if directory is None or self.is_given_up_for_space(partition):
+            return False
+        log = self._hidden.get(partition) or self._logs.get(key)
+        if log is not None and log.topic_id_partition == partition:
+            places = [log.directory_id]
+        elif self._locks.hold(key).locked():
+            return False  # Its directory may be on the way to or from the trash.
+        else:
+            places = [e.id for e, path in self._copies(partition) if not is_emptied(path)]
+        here = (str(each) for each in (*places, *(e.id for e in self._dirs.online)))
+        return not places or (directory != UNKNOWN_DIRECTORY and directory not in here)
+
+    async def put_aside_outdated(self, directories: Mapping[TopicIdPartition, str]) -> None:
+        """Keeps only the log in the recorded dir, where a partition was refilled while another dir was away. No log may be open."""
+        for partition, directory in directories.items():
+            if len(copies := self._copies(partition)) < 2:
+                continue
+            if not (current := next((e for e, _ in copies if str(e.id) == directory), None)):
+                continue
+            key = (partition.topic, partition.partition)
+            logger.warning("outdated_log_put_aside", partition=str(partition))
+            if self._trash:
+                await self._trash.keep_only(partition, current)
+            if key in self._dirs.unsettled():
+                with suppress(LogStorageError):
+                    await on_disk(self._dirs.settle, partition, current)
+            elif any(log_dir is not current for log_dir, _ in self._dirs.copies(partition)):
+                await self._remove(key, STRAY_SUFFIX)
 
     def accept_loss(self, topic_id_partition: TopicIdPartition) -> bool:
         """Lets a log begin again, and returns whether it had been given up. Call it once the cluster counts the replica as offline."""
@@ -240,10 +287,10 @@ class LogManager:
             config: The topic's configuration, or None for the defaults.
             replicated: Whether replication advances the high watermark. Otherwise it follows the log end.
             log_dir: Where to create a new log. The default is the dir with the fewest logs.
-            is_new: The partition has certainly never been on this broker, so that a log dir that is missing cannot have it.
+            is_new: The partition has certainly never been on this broker, so that an unreadable log dir cannot have it.
 
         Raises:
-            LogStorageError: its log dir is offline, or all are; or it may be in a dir that is missing, or is in several.
+            LogStorageError: its log dir is offline, or all are; or it may be in a dir that is unreadable, or is in several.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         self._check_not_given_up(topic_id_partition)
@@ -413,6 +460,10 @@ class LogManager:
         """Calls the listener with the topic whenever `update_topic_config` changed a log; it must not block."""
         self._config_listeners.append(listener)
 
+    def on_moved(self, listener: Callable[[TopicIdPartition], None]) -> None:
+        """Calls the listener when a log has moved to another dir; it must not block."""
+        self._move_listeners.append(listener)
+
     def on_log_dir_offline(self, listener: Callable[[Path], None]) -> None:
         """Calls the listener once for each log dir that fails; it must not block."""
         self._offline_listeners.append(listener)
@@ -429,6 +480,10 @@ class LogManager:
     def _grown(self, size_bytes: int) -> None:
         for listener in self._growth_listeners:
             listener(size_bytes)
+
+    def _copies(self, partition: TopicIdPartition) -> list[tuple[LogDir, Path]]:
+        trashed = self._trash.copies(partition) if self._trash else ()
+        return [*self._dirs.copies(partition), *((log.log_dir, log.directory) for log in trashed)]
 
     def _opened(self, slot: Slot, log: PartitionLog) -> None:
         self._by_topic.setdefault(slot, set()).add(log)
@@ -556,6 +611,8 @@ class LogManager:
         key = (log.topic_id_partition.topic, log.topic_id_partition.partition)
         source = self._dirs.dir_of(key)
         self._dirs.record_move(key, log_dir)
+        for listener in self._move_listeners:
+            listener(log.topic_id_partition)
         with source.guard:
             gone = await on_disk(source.put_aside, left, DELETE_SUFFIX)
         self._cleaner.schedule([gone], log.config.file_delete_delay_ms)

@@ -6,9 +6,10 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.local_log import RetentionPreview, RolledSegment
 from aquifer_core.runtime.checked_clock import expiry_time_ms
@@ -123,6 +124,11 @@ class PartitionLog(Log):
     def log_dir(self) -> Path:
         """The entry of `log.dirs` that holds it."""
         return self._state.directory.parent
+
+    @property
+    def directory_id(self) -> KafkaUuid:
+        """The id of its log dir."""
+        return self._resources.log_dir_id
 
     @property
     def recovery_point(self) -> int:
@@ -288,6 +294,14 @@ class PartitionLog(Log):
         if state.log_end_offset - state.recovery_point >= state.config.flush_messages:
             await self.flush()
         return info
+
+    async def skip_to(self, offset: int, *, leader_epoch: int, admit: Callable[[], None]) -> None:
+        """Durably fills the log up to an offset with batches that have no records, so that no record gets those offsets. Idempotent."""
+        while self.log_end_offset < offset:
+            batch = filler(range(self.log_end_offset, offset), leader_epoch)
+            origin = AppendOrigin.REPLICATION
+            await self.append(batch, leader_epoch=leader_epoch, origin=origin, admit=admit)
+        await self.flush()
 
     async def wait_restructured(self) -> None:
         """Returns when `is_restructuring` is false."""

@@ -69,6 +69,7 @@ class TrashKeeper:
         self._ask = ask
         self._cleaner = cleaner
         self._dirs: list[LogDir] = []
+        self._duplicates: dict[TopicIdPartition, list[TrashedLog]] = {}
         self._busy: ChangedLogs[TopicIdPartition] = ChangedLogs()
         self._unnoted: ChangedLogs[TopicIdPartition] = ChangedLogs()
         self._noting = asyncio.Lock()
@@ -87,7 +88,26 @@ class TrashKeeper:
         """Finds the trashed logs that earlier processes have left."""
         self._dirs = list(log_dirs)
         for each in self._dirs:
-            self.logs |= {e.topic_id_partition: e for e in await on_disk(trash.find_trashed, each)}
+            for log in await on_disk(trash.find_trashed, each):
+                if self.logs.setdefault(log.topic_id_partition, log) is not log:
+                    self._duplicates.setdefault(log.topic_id_partition, []).append(log)
+
+    def copies(self, partition: TopicIdPartition) -> list[TrashedLog]:
+        """Returns a partition's logs. There are several if it was refilled while a log dir was away."""
+        log = self.logs.get(partition)
+        return [log, *self._duplicates.get(partition, ())] if log else []
+
+    async def keep_only(self, partition: TopicIdPartition, log_dir: LogDir) -> None:
+        """Makes ordinary strays of a partition's logs in other dirs. None of them may be open."""
+        async with self._locks.hold(partition):
+            copies = self.copies(partition)
+            self.logs.pop(partition, None)
+            self._duplicates.pop(partition, None)
+            for log in copies:
+                if log.log_dir is log_dir:
+                    self.logs[partition] = log
+                else:
+                    await on_disk(trash.remove_note, log)
 
     def busy_logs(self, *, settle: bool = False) -> list[PartitionLog]:
         """Returns the open logs that need periodic work. With `settle`, those with nothing to tier or flush then rest until they change."""

@@ -9,12 +9,13 @@ from typing import Final, TypeVar
 
 import structlog
 from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.gaps import Gap, offsets_text
 from aquifer_core.cluster_metadata.read_replica import is_replica_topic
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.config._linked import is_being_copied
 from aquifer_core.config.conversion import is_sealed
 from aquifer_core.config.topic import is_coordinated
+from aquifer_core.errors import NotLeaderError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
@@ -71,6 +72,9 @@ class HostedPartitions:
 
     A recovering leader stays inactive until its log has been checked, `ReplicaReporter` has reported
     where it resumes, and the view shows the recovery as complete.
+
+    A log that the cluster has recorded here and that this broker lacks is neither begun nor opened. `ReplicaReporter`
+    reports it as missing, and the cluster drops the record once the replica can be refilled or is given up.
 
     A hidden topic is replicated and tiered like any other, and nothing in it expires. Only `find`, `hosted_leader` and the listings have it.
 
@@ -264,13 +268,15 @@ class HostedPartitions:
         """Opens the logs that the view assigns to this broker and puts all others aside."""
         topics = self._view.hosted_topics()
         named = {topic.topic_id for topic in topics if presence_of(topic).owns_name}
-        self._known_at_start = frozenset(
-            topic.id_of(info.partition)
+        directories = {
+            topic.id_of(info.partition): info.directories.get(self._node_id, "")
             for topic in topics
             if kind_of(topic.configs).is_replicated
             for info in topic.partitions
             if self._node_id in info.replicas
-        )
+        }
+        self._known_at_start = frozenset(directories)
+        await self._logs.put_aside_outdated(directories)
         known = (partition for partition in self._known_at_start if partition.topic_id in named)
         await self._logs.delete_strays(known, named, {topic.topic_id for topic in topics} - named)
         self._mark_all()
@@ -378,8 +384,13 @@ class HostedPartitions:
 
     def _why_not(self, topic: str, partition: int) -> ErrorCode:
         known = self._view.topic(topic)
-        if known is None or known.partition(partition) is None:
+        if known is None or (info := known.partition(partition)) is None:
             return ErrorCode.unknown_topic_or_partition
+        directory = info.directories.get(self._node_id)
+        if kind_of(known.configs).is_replicated and self._logs.lacks(
+            known.id_of(partition), directory
+        ):
+            return ErrorCode.kafka_storage_error
         try:
             self._logs.get(topic, partition)
         except LogStorageError:
@@ -599,15 +610,19 @@ class HostedPartitions:
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
         """Opens a replica's log and gives it its role. Returns whether the partition now leads or follows."""
+        if isinstance(hosted := self._hosted.get(_key_of(topic_id_partition, config)), Replica):
+            return await self._give_role(hosted.log, info, config)
+        if self._must_not_open(topic_id_partition, info):
+            self._logs.note_missing_log()
+            return False
+        is_new = topic_id_partition not in self._known_at_start and info.leader_epoch == 0
+        log = await self._logs.open_log(topic_id_partition, config, replicated=True, is_new=is_new)
+        log.losses.gaps = partial(self._gaps_of, topic_id_partition)
+        return await self._give_role(log, info, config)
+
+    async def _give_role(self, log: PartitionLog, info: PartitionInfo, config: LogConfig) -> bool:
+        topic_id_partition = log.topic_id_partition
         key = _key_of(topic_id_partition, config)
-        if isinstance(hosted := self._hosted.get(key), Replica):
-            log = hosted.log
-        else:
-            is_new = topic_id_partition not in self._known_at_start and info.leader_epoch == 0
-            log = await self._logs.open_log(
-                topic_id_partition, config, replicated=True, is_new=is_new
-            )
-            log.losses.gaps = partial(self._gaps_of, topic_id_partition)
         await log.wait_restructured()
         if self._current(topic_id_partition, config.presence) != info or not log.is_online:
             # It changed concurrently and will be applied again.
@@ -630,6 +645,8 @@ class HostedPartitions:
         if hosted is None:
             hosted = self._add(Replica(log, info, self._context))
         if self._is_recovering(info):
+            if not await self._skip_lost_offsets(log, info):
+                return False
             log.checked_epoch = info.leader_epoch
             for on_checked in self._checked_listeners:
                 on_checked()
@@ -640,6 +657,33 @@ class HostedPartitions:
         if hosted.is_leader:
             await log.save_leader_epochs()
         return hosted.role is not Role.INACTIVE
+
+    def _must_not_open(self, topic_id_partition: TopicIdPartition, info: PartitionInfo) -> bool:
+        """Whether opening the log could put another in the place of one that this broker had."""
+        if self._logs.lacks(topic_id_partition, info.directories.get(self._node_id)):
+            return True
+        # The registration tells whether a log that was never reported may be on a disk that is absent now.
+        is_registering = self._view.broker_epoch < 0 and self._node_id in self._view.brokers
+        return is_registering and not self._logs.is_stored(topic_id_partition)
+
+    async def _skip_lost_offsets(self, log: PartitionLog, info: PartitionInfo) -> bool:
+        """Takes a recovering leader's log past the offsets of a log that was given up. Returns False if the partition has changed meanwhile."""
+        if log.recovery_point >= info.min_resume_offset:
+            return True
+
+        def admit() -> None:
+            if self._current(log.topic_id_partition, log.config.presence) != info:
+                raise NotLeaderError(f"{log.topic_id_partition} has changed during its recovery")
+
+        if lost := range(log.log_end_offset, info.min_resume_offset):
+            log.losses.skipped, partition = lost, str(log.topic_id_partition)
+            logger.warning("lost_offsets_skipped", partition=partition, offsets=offsets_text(lost))
+        try:
+            await log.skip_to(info.min_resume_offset, leader_epoch=info.leader_epoch, admit=admit)
+            admit()
+        except NotLeaderError:
+            return False
+        return True
 
     def _gaps_of(self, topic_id_partition: TopicIdPartition) -> Sequence[Gap]:
         topic = self._view.hosted_topic(topic_id_partition.topic_id)

@@ -42,6 +42,10 @@ MISSED_BROKER: Final = "misses-broker="
 """Followed by an id, this feature says that the broker cannot connect to that one."""
 YIELDING_FEATURE: Final = "yields-groups"
 """While all live brokers have this feature, a withdrawn one coordinates no group or transaction."""
+DIRECTORIES_FEATURE: Final = "replica-directories"
+"""The broker reports which log dir has each of its replicas, and reports a replica as missing instead of beginning it again."""
+UNKNOWN_DIRECTORY: Final = str(KafkaUuid.ZERO)
+"""In `PartitionInfo.directories`, it says that the replica had a log, but not where."""
 HELD_UNTIL: Final = "heldUntil"
 """Error metadata of a refused claim on a broker id; it changes whenever the holder renews."""
 
@@ -138,15 +142,20 @@ class PartitionInfo:
             coordinated partition has none until a broker registers.
         isr: Empty when no replica is known to hold every committed record.
         leader_epoch: Rises when the leader or its process changes.
-        partition_epoch: Rises with every change.
+        partition_epoch: Rises with every change, except one of `directories` alone.
         target_replicas: The goal of an ongoing reassignment, otherwise empty.
         original_replicas: The replicas before an ongoing reassignment, otherwise empty.
-        offline_replicas: Replicas in a failed log directory.
+        offline_replicas: Replicas in a failed log directory, and those in `missing_replicas`.
         last_known_isr: Former ISR members that may still hold every committed record.
         log_ends: Reported by live replicas while there is no leader, by broker id.
         leader_recovering: The log may have lost committed records, and takes no writes until its
             leader has reported where it resumes (KIP-704's leader recovery state).
         shard: The shard of the journal that orders a coordinated partition. It never changes.
+        directories: By broker id, the id of the log dir that has the replica's log (KIP-858). A replica without an entry
+            may begin with an empty log.
+        missing_replicas: The replicas whose brokers lack that log, each with the offset that the partition is known to
+            have reached. There are none while the partition has a leader.
+        min_resume_offset: After a missing replica was given up, the lowest offset at which the recovering leader may resume.
     """
 
     partition: int
@@ -162,6 +171,14 @@ class PartitionInfo:
     log_ends: Mapping[int, LogEnd] = field(default_factory=dict, hash=False)
     leader_recovering: bool = False
     shard: int = 0
+    directories: Mapping[int, str] = field(default_factory=dict, hash=False)
+    missing_replicas: Mapping[int, int] = field(default_factory=dict, hash=False)
+    min_resume_offset: int = 0
+
+    @property
+    def possibly_complete(self) -> tuple[int, ...]:
+        """The replicas whose logs may hold every committed record."""
+        return self.isr + self.last_known_isr
 
     @property
     def adding_replicas(self) -> tuple[int, ...]:
@@ -403,6 +420,11 @@ class ReplicaReport:
         committed_without_last_known_isr: As leader, it has committed records that were written
             after the members of `last_known_isr` left the ISR.
         resume_offset: As recovering leader, the offset that its next record will get.
+        skipped_offsets: With `resume_offset`, how many offsets it has left out just before, to reach `min_resume_offset`.
+        directory: The id of the log dir that has its log, or empty if the report does not say.
+        is_missing: The broker lacks the log that `PartitionInfo.directories` names. It is `offline` too.
+        is_erased: The broker has given up this log of a hidden topic, to make room. It is `offline` too.
+        high_watermark: As leader, the offset below which it has committed records, or 0 if the report does not say.
     """
 
     topic_id: KafkaUuid
@@ -413,6 +435,11 @@ class ReplicaReport:
     log_end: LogEnd | None = None
     committed_without_last_known_isr: bool = False
     resume_offset: int | None = None
+    skipped_offsets: int = 0
+    directory: str = ""
+    is_missing: bool = False
+    is_erased: bool = False
+    high_watermark: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)

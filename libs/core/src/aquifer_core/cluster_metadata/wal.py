@@ -104,6 +104,7 @@ class PinReason(StrEnum):
     GRACE_PERIOD = "grace_period"
     NOT_RELEASED = "not_released"
     NO_LEADER = "no_leader"
+    LOSS_NOT_ACCEPTED = "loss_not_accepted"
     NO_COORDINATOR = "no_coordinator"
     EXPIRATION_PAUSED = "expiration_paused"
     TOPIC_DELETING = "topic_deleting"

@@ -48,6 +48,7 @@ class FindingCode(StrEnum):
     OFFSETS_UNREADABLE = "offsets_unreadable", "error", "A leader or read replica found an object missing or corrupt in the last minute."
     LOG_START_ROSE = "log_start_rose", "error", "A log's start rose without retention or DeleteRecords. A warning if a rebuild has lost the reason."
     LOG_END_FELL = "log_end_fell", "error", "A log has lost committed records at its end. A warning if the topic allows unclean elections."
+    LOG_MISSING = "log_missing", "error", "Partitions are offline because a broker runs without the disk or directory that has their last in-sync copy."
     PARTITION_NOT_LOADED = "partition_not_loaded", "error", "A leader or home cannot load its partition."
     PARTITION_OFFLINE = "partition_offline", "error", "Partitions have no leader, or one that is recovering."
     PARTITION_UNDER_REPLICATED = "partition_under_replicated", "warning", "Replicas are out of sync."

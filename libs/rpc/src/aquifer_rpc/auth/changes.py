@@ -172,6 +172,7 @@ CHANGES: Final[Mapping[str, Callable[[Any, Any], Iterator[Change]]]] = {
     f"{_PACKAGE}.ClusterMetadataService/ElectLeaders": _elected,
     f"{_PACKAGE}.ClusterMetadataService/ReassignPartitions": _reassigned,
     f"{_PACKAGE}.ClusterMetadataService/RemoveBroker": _as_requested,
+    f"{_PACKAGE}.ClusterMetadataService/GiveUpReplicas": _as_requested,
     f"{_PACKAGE}.AccessControlService/AlterAccessControl": _as_requested,
     f"{_PACKAGE}.AccessControlService/AlterClientQuotas": _as_requested,
     f"{_PACKAGE}.AccessControlService/ConfirmAccessControl": _as_requested,

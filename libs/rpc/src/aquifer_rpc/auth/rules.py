@@ -220,6 +220,7 @@ _SERVICES: Final = {
         "AlterPartition": Rule(_BROKER),
         "AlterPartitions": Rule(_BROKER),
         "ReportReplicas": Rule(_BROKER),
+        "GiveUpReplicas": Rule(_OPERATOR, audited=True),
         "ElectLeaders": Rule(_BROKER | _OPERATOR, audited=True),
         "ReassignPartitions": Rule(_BROKER | _OPERATOR, audited=True),
         "WatchClusterMetadata": Rule(_ANY, redact=_without_incarnations),

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
+from sys import intern
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata._trash import TrashRules
@@ -91,12 +92,15 @@ def partition_to_pb(value: PartitionInfo) -> pb.Partition:
         log_ends={broker_id: pb.LogEnd(**asdict(end)) for broker_id, end in value.log_ends.items()},
         leader_recovering=value.leader_recovering,
         shard=value.shard,
+        directories=value.directories or None,
+        missing_replicas=value.missing_replicas or None,
+        min_resume_offset=value.min_resume_offset,
     )
 
 
 def partition_from_pb(message: pb.Partition) -> PartitionInfo:
     # A slice of a repeated field is much quicker than its iterator.
-    ends = message.log_ends
+    ends, places, missing = message.log_ends, message.directories, message.missing_replicas
     return PartitionInfo(
         partition=message.partition,
         replicas=tuple(message.replicas[:]),
@@ -111,6 +115,11 @@ def partition_from_pb(message: pb.Partition) -> PartitionInfo:
         log_ends={broker_id: _log_end(end) for broker_id, end in ends.items()} if ends else {},
         leader_recovering=message.leader_recovering,
         shard=message.shard,
+        directories={broker_id: intern(places[broker_id]) for broker_id in places}
+        if places
+        else {},
+        missing_replicas=dict(missing) if missing else {},
+        min_resume_offset=message.min_resume_offset,
     )
 
 
@@ -143,6 +152,11 @@ def replica_report_to_pb(value: ReplicaReport) -> pb.ReplicaReport:
         log_end=None if value.log_end is None else pb.LogEnd(**asdict(value.log_end)),
         committed_without_last_known_isr=value.committed_without_last_known_isr,
         resume_offset=value.resume_offset,
+        skipped_offsets=value.skipped_offsets,
+        directory=value.directory,
+        is_missing=value.is_missing,
+        is_erased=value.is_erased,
+        high_watermark=value.high_watermark,
     )
 
 
@@ -156,6 +170,11 @@ def replica_report_from_pb(message: pb.ReplicaReport) -> ReplicaReport:
         log_end=_log_end(message.log_end) if message.HasField("log_end") else None,
         committed_without_last_known_isr=message.committed_without_last_known_isr,
         resume_offset=message.resume_offset if message.HasField("resume_offset") else None,
+        directory=message.directory and str(uuid_from_pb(message.directory, "directory")),
+        skipped_offsets=message.skipped_offsets,
+        is_missing=message.is_missing,
+        is_erased=message.is_erased,
+        high_watermark=message.high_watermark,
     )
 
 

@@ -4,7 +4,7 @@ Every method raises `RemoteStorageUnavailableError` if the state is unavailable.
 the replicas of the service.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from typing import Protocol
 
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
@@ -168,6 +168,11 @@ class PartitionStore(Protocol):
         Raises:
             PreconditionError: The registration has ended (STALE_BROKER_EPOCH).
         """
+
+    async def give_up_replicas(
+        self, broker_id: int, topic_id: KafkaUuid, partitions: Collection[int]
+    ) -> list[int]:
+        """Stops waiting for the logs that a broker lacks, and returns the partitions in which its replica was missing. Idempotent."""
 
     async def elect_leaders(
         self, partitions: Sequence[TopicPartition], *, unclean: bool, per_partition: bool = False

@@ -1,4 +1,4 @@
-"""Partitions that may be in a missing log dir are unavailable until it returns or is declared lost."""
+"""A broker notices that it lacks the log which the cluster has recorded, and begins none while a log dir is unreadable."""
 
 import shutil
 from collections.abc import Callable
@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.log.dirs.known_dirs import KNOWN_DIRS_NAME, KnownDirs
 from aquifer_broker.log.dirs.move_markers import MOVED_FROM_NAME, MOVING_TO_NAME
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
-from aquifer_core.errors import CorruptIndexError, InvalidConfigurationError
+from aquifer_core.cluster_metadata.topology import UNKNOWN_DIRECTORY
+from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.meta_properties import parse_meta_properties
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from fixtures.broker.logs import TOPIC_ID, client_batch, moves_finished, read_values
@@ -18,8 +18,8 @@ from fixtures.broker.logs import TOPIC_ID, client_batch, moves_finished, read_va
 OTHER_ID = KafkaUuid(bytes(range(1, 17)))
 
 
-def manager_of(*dirs: Path, lost: tuple[KafkaUuid, ...] = ()) -> LogManager:
-    return LogManager(dirs, broker_id=1, cluster_id="cluster", lost_log_dirs=lost)
+def manager_of(*dirs: Path) -> LogManager:
+    return LogManager(dirs, broker_id=1, cluster_id="cluster")
 
 
 def partition(number: int = 0, topic_id: KafkaUuid = TOPIC_ID) -> TopicIdPartition:
@@ -88,15 +88,11 @@ def repair(name: str) -> Callable[[Path], None]:
     ("hide", "bring_back"),
     [
         pytest.param(block, unblock, id="cannot be opened"),
-        pytest.param(unmount, remount, id="not mounted"),
-        *(
-            pytest.param(damage(name), repair(name), id=f"{name} damaged")
-            for name in ("meta.properties", KNOWN_DIRS_NAME)
-        ),
+        pytest.param(damage("meta.properties"), repair("meta.properties"), id="damaged"),
     ],
 )
 @pytest.mark.parametrize("tiered", [False, True])
-async def test_partitions_of_missing_dir_are_unavailable_until_it_returns(
+async def test_partitions_of_an_unreadable_dir_are_unavailable_until_it_returns(
     dirs: tuple[Path, Path],
     hide: Callable[[Path], None],
     bring_back: Callable[[Path], None],
@@ -127,12 +123,62 @@ async def test_partitions_of_missing_dir_are_unavailable_until_it_returns(
         assert (await manager.open_log(partition(8), config)).log_end_offset == 0
 
 
-async def test_a_dir_taken_out_of_the_configuration_is_missing(dirs: tuple[Path, Path]) -> None:
+def remove_segments(log_dir: Path) -> None:
+    for path in (log_dir / "events-0").glob("*.log"):
+        path.unlink()
+
+
+def empty_folder(log_dir: Path) -> None:
+    for path in (log_dir / "events-0").iterdir():
+        path.unlink()
+
+
+def remove_folder(log_dir: Path) -> None:
+    shutil.rmtree(log_dir / "events-0")
+
+
+@pytest.mark.parametrize(
+    "lose", [block, unmount, shutil.rmtree, remove_folder, empty_folder, remove_segments]
+)
+async def test_only_the_lost_log_is_lacking(
+    dirs: tuple[Path, Path], lose: Callable[[Path], None]
+) -> None:
+    recorded = [str(id_of(log_dir)) for log_dir in dirs]
+    lose(dirs[0])
+    async with manager_of(*dirs) as manager:
+        assert manager.lacks(partition(0), recorded[0])
+        assert manager.lacks(partition(0), UNKNOWN_DIRECTORY)
+        assert not manager.lacks(partition(0), None)
+        assert not manager.lacks(partition(1), recorded[1])
+        assert not manager.lacks(partition(1), UNKNOWN_DIRECTORY)
+        assert manager.lacks(partition(1, OTHER_ID), recorded[1])
+
+
+async def test_a_log_in_another_dir_counts_only_while_the_recorded_dir_is_there(
+    dirs: tuple[Path, Path],
+) -> None:
     first, second = dirs
+    (first / "events-0").rename(second / "events-0")
+    async with manager_of(first, second) as manager:
+        assert not manager.lacks(partition(0), str(id_of(first)))
     async with manager_of(second) as manager:
-        with pytest.raises(LogStorageError, match=str(id_of(first))):
-            await manager.open_log(partition(0))
-        await manager.open_log(partition(1))
+        assert manager.lacks(partition(0), str(id_of(first)))
+        await manager.open_log(partition(0))
+        assert manager.lacks(partition(0), str(id_of(first)))
+
+
+async def test_a_dir_that_returns_gives_way_to_the_refilled_log(dirs: tuple[Path, Path]) -> None:
+    first, second = dirs
+    unmount(first)
+    async with manager_of(first, second) as manager:
+        log = await manager.open_log(partition(0), log_dir=second)
+        await log.append(client_batch(2), leader_epoch=1)
+    remount(first)
+
+    async with manager_of(first, second) as manager:
+        await manager.put_aside_outdated({partition(0): str(id_of(second))})
+        assert (await manager.open_log(partition(0))).log_end_offset == 2
+    assert len(list(first.glob("events-0.*-stray"))) == 1
 
 
 async def test_dir_is_recognised_under_another_path(dirs: tuple[Path, Path]) -> None:
@@ -157,49 +203,6 @@ async def test_unseen_dir_blocks_all_but_new_partitions(tmp_path: Path) -> None:
     with pytest.raises(InvalidConfigurationError, match="no directory can be used"):
         async with manager_of(blocked):
             pass
-
-
-async def test_partitions_resume_after_dir_is_declared_lost(
-    dirs: tuple[Path, Path],
-) -> None:
-    """A new disk may reuse its path; the lost dir itself is never accepted again."""
-    first, second = dirs
-    lost = id_of(first)
-    unmount(first)
-    async with manager_of(first, second, lost=(lost,)) as manager:
-        log = await manager.open_log(partition(0))
-        assert log.log_end_offset == 0
-        await log.append(client_batch(2), leader_epoch=1)
-        assert (await manager.open_log(partition(1))).log_end_offset == 3
-        assert [online for *_, online in manager.log_dir_states()] == [True, True]
-    assert id_of(first) != lost
-    old = first.with_name("away")
-
-    for setting in ((lost,), ()):
-        async with manager_of(first, second, old, lost=setting) as manager:
-            assert (await manager.open_log(partition(0))).log_end_offset == 2
-            assert [online for *_, online in manager.log_dir_states()] == [True, True, False]
-            assert (await manager.open_log(partition(9))).log_end_offset == 0
-    assert (old / "events-0").exists()
-
-
-async def test_lost_disk_may_stay_broken(dirs: tuple[Path, Path]) -> None:
-    first, second = dirs
-    lost = id_of(first)
-    block(first)
-    for setting in ((lost,), ()):
-        async with manager_of(first, second, lost=setting) as manager:
-            assert (await manager.open_log(partition(0))).directory.parent == second
-
-
-async def test_usable_dir_cannot_be_declared_lost(dirs: tuple[Path, Path]) -> None:
-    with pytest.raises(
-        InvalidConfigurationError, match=r"aquifer\.lost\.log\.dirs=.*remove the id"
-    ):
-        async with manager_of(*dirs, lost=(id_of(dirs[0]),)):
-            pass
-    async with manager_of(*dirs) as manager:
-        assert (await manager.open_log(partition(0))).log_end_offset == 5
 
 
 async def test_a_copied_dir_is_refused(dirs: tuple[Path, Path]) -> None:
@@ -329,6 +332,20 @@ async def test_the_old_dir_of_a_move_does_not_serve_while_the_new_one_is_missing
         assert len(await read_values(log)) == 8
 
 
+async def test_the_old_dir_of_a_move_does_not_count_while_the_new_one_is_not_mounted(
+    dirs: tuple[Path, Path],
+) -> None:
+    first, second = dirs
+    (await moved(dirs, 3)).rename(first / "events-0")
+    unmount(second)
+    async with manager_of(first, second) as manager:
+        assert manager.lacks(partition(0), str(id_of(first)))
+        # The operator has given the new dir up.
+        assert len(await read_values(await manager.open_log(partition(0)))) == 5
+    async with manager_of(first, second) as manager:
+        assert not manager.lacks(partition(0), str(id_of(first)))
+
+
 async def test_recreated_topic_does_not_wait_for_the_failed_dir_of_the_old_one(
     dirs: tuple[Path, Path],
 ) -> None:
@@ -344,16 +361,3 @@ async def test_recreated_topic_does_not_wait_for_the_failed_dir_of_the_old_one(
 
         again = await manager.open_log(partition(0, OTHER_ID), is_new=True)
         assert again.directory == second / "events-0"
-
-
-@pytest.mark.parametrize(
-    "content", [b"", b"{}", b"[]", b'{"version": 2}', b'{"version":1,"dirs":{"x":"y"}}']
-)
-def test_corrupt_dir_list_differs_from_missing_one(content: bytes) -> None:
-    with pytest.raises(CorruptIndexError):
-        KnownDirs.parse(content)
-
-
-def test_dir_list_round_trips() -> None:
-    known = KnownDirs(paths={TOPIC_ID: "/a", OTHER_ID: "/b,c"}, given_up=frozenset({OTHER_ID}))
-    assert KnownDirs.parse(known.format()) == known

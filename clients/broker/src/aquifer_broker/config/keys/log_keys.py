@@ -38,8 +38,8 @@ def _broker_default(topic: Definition) -> Definition:
 LOG_DEFINITIONS: Final = (
     string_list(
         "log.dirs",
-        ("/tmp/kafka-logs",),
-        "Directories that hold the logs. A stateless broker uses them as scratch space, and defaults to a temporary directory.",
+        (),
+        "Directories that hold the logs. A broker with disks needs at least one. A stateless broker uses them as scratch space, and defaults to a temporary directory.",
         aliases=("log.dir",),
         validator=not_empty,
     ),

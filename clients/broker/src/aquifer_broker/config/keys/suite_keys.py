@@ -72,11 +72,6 @@ SUITE_DEFINITIONS: Final = (
         True,
         "If false, BrokerLogService audits unauthorized calls but serves them.",
     ),
-    string_list(
-        "aquifer.lost.log.dirs",
-        (),
-        "Ids (from `meta.properties`) of permanently lost log directories. Their partitions resume without the records stored only there.",
-    ),
     string(
         "aquifer.remote.fetch.path",
         "direct",

@@ -17,10 +17,10 @@ _Key = tuple[str, int]
 
 
 class ConflictingLogs:
-    """Candidate directories of a partition's log, until the topic id or the operator decides."""
+    """Candidate directories of a partition's log, until the topic id, the cluster or the operator decides."""
 
     def __init__(self, may_be_behind: Callable[[FoundLog], bool]) -> None:
-        """`may_be_behind` returns whether a log may have continued in an offline dir."""
+        """`may_be_behind` returns whether a log may have continued in a dir that is offline or absent."""
         self._may_be_behind = may_be_behind
         self._found: dict[_Key, list[FoundLog]] = {}
 
@@ -28,6 +28,10 @@ class ConflictingLogs:
     def partitions(self) -> Collection[_Key]:
         """Partitions with unresolved conflicts."""
         return self._found.keys()
+
+    def of(self, key: _Key) -> Collection[FoundLog]:
+        """A partition's candidates."""
+        return self._found.get(key, ())
 
     def in_dir(self, log_dir: LogDir) -> Iterable[_Key]:
         """The conflicting partitions that have a directory in a log dir."""
@@ -44,14 +48,19 @@ class ConflictingLogs:
             _put_aside(key, other)
             rivals.remove(other)
         if len(rivals) == 1 and not self._may_be_behind(rivals[0]):
-            with suppress(LogStorageError), rivals[0].log_dir.guard:
-                remove_marker(rivals[0].path, MOVING_TO_NAME)
+            _end_move(rivals[0])
             return rivals[0]
         self._found[key] = rivals
         return None
 
-    def settle(self, topic_id_partition: TopicIdPartition) -> FoundLog | None:
+    def settle(
+        self, topic_id_partition: TopicIdPartition, chosen: LogDir | None, *, is_all_read: bool
+    ) -> FoundLog | None:
         """Sets aside directories of other topic ids and returns the partition's log, if any. Idempotent. Blocks.
+
+        Args:
+            chosen: The dir that has the current log, if that is known.
+            is_all_read: Whether every entry of `log.dirs` could be read.
 
         Raises:
             LogStorageError: An operator must choose between the directories.
@@ -59,7 +68,8 @@ class ConflictingLogs:
         key = (topic_id_partition.topic, topic_id_partition.partition)
         rivals = self._found.get(key, [])
         ours = [rival for rival in rivals if rival.topic_id in (None, topic_id_partition.topic_id)]
-        if len(ours) == 1 and self._may_be_behind(ours[0]):
+        ours = [rival for rival in ours if chosen in (None, rival.log_dir)]
+        if len(ours) == 1 and not is_all_read and self._may_be_behind(ours[0]):
             raise LogStorageError(
                 f"{topic_id_partition} may have newer records in an unavailable log dir, directory"
                 f" id {ours[0].moving_to}: it was being moved there from {ours[0].path}"
@@ -72,6 +82,8 @@ class ConflictingLogs:
             )
         kept = ours[0] if ours else None
         self.disown(key, keep=kept)
+        if kept is not None:
+            _end_move(kept)
         return kept
 
     def disown(self, key: _Key, keep: FoundLog | None = None) -> None:
@@ -80,6 +92,11 @@ class ConflictingLogs:
             if candidate is not keep:
                 logger.warning("duplicate_log_put_aside", path=str(candidate.path))
                 _put_aside(key, candidate)
+
+
+def _end_move(log: FoundLog) -> None:
+    with suppress(LogStorageError), log.log_dir.guard:
+        remove_marker(log.path, MOVING_TO_NAME)
 
 
 def _put_aside(key: _Key, candidate: FoundLog) -> None:

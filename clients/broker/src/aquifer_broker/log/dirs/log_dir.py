@@ -24,6 +24,7 @@ from aquifer_core.formats.log_dir.partition_metadata import (
 )
 from aquifer_core.formats.log_dir.segment_files import (
     CLEAN_SHUTDOWN_NAME,
+    LOG_SUFFIX,
     META_PROPERTIES_NAME,
     PARTITION_METADATA_NAME,
     parse_partition_directory,
@@ -34,7 +35,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
 from aquifer_broker.log.dirs.guard import StorageGuard
-from aquifer_broker.log.dirs.known_dirs import KNOWN_DIRS_NAME, KnownDirs
+from aquifer_broker.log.recovery.remote_check import REMOTE_CHECK_NAME
 
 logger = structlog.get_logger(__name__)
 
@@ -49,8 +50,7 @@ class LogDir:
     """A log dir, locked against other processes while open. Methods that block raise `OSError` if the disk fails, unless they say otherwise.
 
     Attributes:
-        id: Directory id from `meta.properties`; zero if the dir is unused or not the expected one.
-        known: The broker's log dirs as they were when this one was used last.
+        id: Directory id from `meta.properties`; zero if the dir is unused.
         was_clean: Whether the last owner closed every log.
         previous_broker_epoch: The broker epoch of that clean shutdown; -1 if unknown.
         checkpoints: Offsets of its logs.
@@ -73,7 +73,6 @@ class LogDir:
         self.path = path
         self.guard = StorageGuard(path, on_offline)
         self.id = KafkaUuid.ZERO
-        self.known = KnownDirs()
         self.was_clean = False
         self.previous_broker_epoch = -1
         self._owner = MetaProperties(cluster_id=cluster_id, node_id=broker_id)
@@ -84,7 +83,6 @@ class LogDir:
                 _make(path)
                 self._take_lock()
                 self._read_identity()
-                self.known = self._read_known()
                 marker = path / CLEAN_SHUTDOWN_NAME
                 self.was_clean = marker.exists()
                 self.previous_broker_epoch = _read_broker_epoch(marker)
@@ -101,12 +99,6 @@ class LogDir:
         owner = replace(self._owner, directory_id=new_id)
         write_atomically(self.path / META_PROPERTIES_NAME, format_meta_properties(owner))
         self.id = new_id
-
-    def remember(self, known: KnownDirs) -> None:
-        """Records the broker's log dirs, so that a later start can detect a missing one. Blocks."""
-        if known != self.known:
-            write_atomically(self.path / KNOWN_DIRS_NAME, known.format())
-            self.known = known
 
     def partitions(self) -> dict[tuple[str, int], Path]:
         """Directories of live partitions. Blocks."""
@@ -232,15 +224,6 @@ class LogDir:
         else:
             self.id = meta.directory_id
 
-    def _read_known(self) -> KnownDirs:
-        path = self.path / KNOWN_DIRS_NAME
-        try:
-            return KnownDirs.parse(path.read_bytes())
-        except FileNotFoundError:
-            return KnownDirs()
-        except CorruptIndexError as error:
-            raise OSError(errno.EIO, f"{path} cannot be read: {error}") from error
-
 
 def _make(path: Path) -> None:
     """Creates a dir and its parents durably, so that a crash cannot lose their contents."""
@@ -262,6 +245,16 @@ def read_topic_id(directory: Path) -> KafkaUuid | None:
         return parse_partition_metadata((directory / PARTITION_METADATA_NAME).read_bytes())
     except (FileNotFoundError, CorruptIndexError):
         return None
+
+
+def is_emptied(directory: Path) -> bool:
+    """Whether a partition's directory has no segment, and no sign that the broker itself has removed the last one. Blocks."""
+    try:
+        with os.scandir(directory) as entries:
+            return not any(LOG_SUFFIX in e.name or e.name == REMOTE_CHECK_NAME for e in entries)
+    except OSError as error:
+        # Opening the log deals with any other failure.
+        return isinstance(error, FileNotFoundError)
 
 
 def _read_broker_epoch(marker: Path) -> int:

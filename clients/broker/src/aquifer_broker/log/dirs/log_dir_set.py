@@ -1,11 +1,8 @@
-"""A broker's log dirs and the placement of partitions in them.
-
-A missing directory may return with acknowledged records, and two logs cannot be merged once their offsets are reused. So it must be declared
-lost, by an id that is never reused, before its partitions start again.
-"""
+"""A broker's log dirs and the placement of partitions in them."""
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -44,17 +41,15 @@ class LogDirSet:
         broker_id: int,
         cluster_id: str,
         on_offline: Callable[[Path], None],
-        lost: Collection[KafkaUuid] = (),
     ) -> None:
-        """`paths` is `log.dirs`, and `lost` has the directory ids that the operator declared lost."""
+        """`paths` is `log.dirs`."""
         self._paths = list(dict.fromkeys(path.absolute() for path in paths))
         self._broker_id = broker_id
         self._cluster_id = cluster_id
         self._on_offline = on_offline
         self._dirs: list[LogDir] = []
-        self._lost = frozenset(lost)
-        self._missing: Sequence[str] = ()
-        self._given_up: frozenset[KafkaUuid] = frozenset()
+        # Any log may be in a dir that was unreadable at the start.
+        self._unread: Sequence[str] = ()
         self._dir_by_partition: dict[_Key, LogDir] = {}
         # Includes new logs that `prepare` has not finished.
         self._load: defaultdict[LogDir, set[_Key]] = defaultdict(set)
@@ -71,17 +66,13 @@ class LogDirSet:
         Raises:
             InvalidConfigurationError: A dir belongs to another broker, or no dir is usable.
         """
-        admitted = admit_log_dirs(self._paths, self._open_dir, self._lost)
-        self._dirs, self._missing = list(admitted.dirs), admitted.missing
-        self._given_up = admitted.given_up
+        self._dirs = admit_log_dirs(self._paths, self._open_dir)
         locations: defaultdict[_Key, list[tuple[LogDir, Path]]] = defaultdict(list)
         for log_dir in self.online:
-            try:
-                with log_dir.guard:
-                    for key, path in self._scan_dir(log_dir):
-                        locations[key].append((log_dir, path))
-            except LogStorageError:
-                self._missing = [*self._missing, str(log_dir.path)]
+            with suppress(LogStorageError), log_dir.guard:
+                for key, path in self._scan_dir(log_dir):
+                    locations[key].append((log_dir, path))
+        self._unread = [str(path) for path, _, is_online in self.states() if not is_online]
         for key, places in locations.items():
             self._adopt(key, places)
         if not self.online:
@@ -111,7 +102,7 @@ class LogDirSet:
         epochs = {
             log_dir.previous_broker_epoch if log_dir.was_clean else -1 for log_dir in self._dirs
         }
-        return epochs.pop() if len(epochs) == 1 and not self._missing else -1
+        return epochs.pop() if len(epochs) == 1 and not self._unread else -1
 
     def stored(self) -> dict[_Key, KafkaUuid | None]:
         """Every partition that has one directory, with its topic id where it can be read."""
@@ -133,6 +124,15 @@ class LogDirSet:
         """The dir that holds a partition."""
         return self._dir_by_partition[key]
 
+    def copies(self, partition: TopicIdPartition) -> list[tuple[LogDir, Path]]:
+        """The directories under a partition's name that may be its log, except one that it was leaving for a dir that is absent."""
+        key, own = (partition.topic, partition.partition), (None, partition.topic_id)
+        if (log_dir := self._dir_by_partition.get(key)) is not None:
+            is_own = self._topic_ids.get(key) in own
+            return [(log_dir, log_dir.path / partition_directory(*key))] if is_own else []
+        rivals = (rival for rival in self._rivals.of(key) if rival.topic_id in own)
+        return [(rival.log_dir, rival.path) for rival in rivals if not self._may_be_behind(rival)]
+
     def check_online(self, key: _Key) -> None:
         """Raises `LogStorageError` if a partition's log dir is offline, or if the partition was refused a directory."""
         if (log_dir := self._dir_by_partition.get(key)) is not None:
@@ -140,15 +140,15 @@ class LogDirSet:
         elif key in self._refused:
             raise LogStorageError(self._refused[key])
 
-    def settle(self, topic_id_partition: TopicIdPartition) -> None:
-        """Resolves a partition found in several dirs by setting aside other topic ids. Idempotent. Blocks.
+    def settle(self, topic_id_partition: TopicIdPartition, chosen: LogDir | None = None) -> None:
+        """Resolves a partition found in several dirs by setting aside other topic ids, or all but the `chosen` dir's. Idempotent. Blocks.
 
         Raises:
             LogStorageError: Several have this topic id; an operator must choose.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         try:
-            kept = self._rivals.settle(topic_id_partition)
+            kept = self._rivals.settle(topic_id_partition, chosen, is_all_read=not self._unread)
         except LogStorageError as error:
             self._refuse(key, error.message)
         if kept is not None:
@@ -178,10 +178,10 @@ class LogDirSet:
         if log_dir is not None:
             log_dir.guard.check()
             return log_dir
-        if self._missing and not is_new:
+        if self._unread and not is_new:
             self._refuse(
                 key,
-                f"{topic_id_partition} is not in any online log dir, and may be in {', '.join(self._missing)}",
+                f"{topic_id_partition} is not in any online log dir, and may be in {', '.join(self._unread)}",
             )
         if wanted is not None:
             log_dir = self.find(wanted)
@@ -214,7 +214,7 @@ class LogDirSet:
         Raises:
             LogStorageError: The log may be in an unreadable dir, or no dir can take it.
         """
-        if self._missing or not self.online:
+        if self._unread or not self.online:
             raise LogStorageError(f"{topic_id_partition} may be in a log dir that is offline")
         log_dir = min(self.online, key=lambda online: len(self._load[online]))
         with log_dir.guard, needs_free_file(log_dir.path):
@@ -344,6 +344,5 @@ class LogDirSet:
             self._topic_ids[key] = kept.topic_id
 
     def _may_be_behind(self, candidate: FoundLog) -> bool:
-        """Whether the log may have continued in an offline dir."""
-        there = {log_dir.id for log_dir in self.online} | self._given_up
-        return bool(self._missing) and candidate.moving_to not in there | {None}
+        """Whether the log may have continued in a dir that is offline or absent."""
+        return candidate.moving_to not in {None, *(log_dir.id for log_dir in self.online)}

@@ -19,6 +19,7 @@ from aquifer_core.formats.log_dir.segment_files import (
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
+from aquifer_broker.log.atomic_file import fsync_directory
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
 from aquifer_broker.log.compaction.swap import recover_kafka_swaps, recover_swaps
 from aquifer_broker.log.config import LogConfig
@@ -112,6 +113,8 @@ def _load(
         end_offset = start
         segments.append(LogSegment(directory, start, config, now_ms=now_ms, create=True))
         remove_snapshots_above(directory, -1)
+        # After a power cut, a directory without a segment would look as if somebody had emptied it.
+        fsync_directory(directory)
         epochs.clear()
     segments[-1].start_growing()
     first_base = segments[0].base_offset

@@ -199,6 +199,46 @@ class Partition(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class DirectoriesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class MissingReplicasEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     PARTITION_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     ISR_FIELD_NUMBER: _builtins.int
@@ -212,6 +252,9 @@ class Partition(_message.Message):
     LOG_ENDS_FIELD_NUMBER: _builtins.int
     LEADER_RECOVERING_FIELD_NUMBER: _builtins.int
     SHARD_FIELD_NUMBER: _builtins.int
+    DIRECTORIES_FIELD_NUMBER: _builtins.int
+    MISSING_REPLICAS_FIELD_NUMBER: _builtins.int
+    MIN_RESUME_OFFSET_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
     """Partition number."""
     leader: _builtins.int
@@ -219,11 +262,13 @@ class Partition(_message.Message):
     leader_epoch: _builtins.int
     """Increases with every change of the leader."""
     partition_epoch: _builtins.int
-    """Increases with every change of the partition."""
+    """Increases with every change of the partition, except one of `directories` alone."""
     leader_recovering: _builtins.bool
     """The log may have lost committed records, and takes no writes until its leader has reported `resume_offset`."""
     shard: _builtins.int
     """The shard of the journal that orders a coordinated partition. It never changes."""
+    min_resume_offset: _builtins.int
+    """After a missing replica was given up, the lowest offset at which the recovering leader may resume."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Broker ids of the replicas, the preferred one first."""
@@ -242,7 +287,7 @@ class Partition(_message.Message):
 
     @_builtins.property
     def offline_replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Replicas in a failed log directory."""
+        """Replicas in a failed log directory, and those in `missing_replicas`."""
 
     @_builtins.property
     def last_known_isr(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -251,6 +296,14 @@ class Partition(_message.Message):
     @_builtins.property
     def log_ends(self) -> _containers.MessageMap[_builtins.int, Global___LogEnd]:
         """Reported by live replicas while there is no leader, by broker id."""
+
+    @_builtins.property
+    def directories(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
+        """By broker id, the id of the log directory that has the replica's log. The zero id says that it had a log, but not where."""
+
+    @_builtins.property
+    def missing_replicas(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """By broker id, the replicas whose brokers lack that log, each with the offset that the partition is known to have reached."""
 
     def __init__(
         self,
@@ -268,10 +321,13 @@ class Partition(_message.Message):
         log_ends: _abc.Mapping[_builtins.int, Global___LogEnd] | None = ...,
         leader_recovering: _builtins.bool = ...,
         shard: _builtins.int = ...,
+        directories: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        missing_replicas: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        min_resume_offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["isr", b"isr", "last_known_isr", b"last_known_isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_recovering", b"leader_recovering", "log_ends", b"log_ends", "offline_replicas", b"offline_replicas", "original_replicas", b"original_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "shard", b"shard", "target_replicas", b"target_replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directories", b"directories", "isr", b"isr", "last_known_isr", b"last_known_isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_recovering", b"leader_recovering", "log_ends", b"log_ends", "min_resume_offset", b"min_resume_offset", "missing_replicas", b"missing_replicas", "offline_replicas", b"offline_replicas", "original_replicas", b"original_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "shard", b"shard", "target_replicas", b"target_replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2536,6 +2592,11 @@ class ReplicaReport(_message.Message):
     LOG_END_FIELD_NUMBER: _builtins.int
     COMMITTED_WITHOUT_LAST_KNOWN_ISR_FIELD_NUMBER: _builtins.int
     RESUME_OFFSET_FIELD_NUMBER: _builtins.int
+    DIRECTORY_FIELD_NUMBER: _builtins.int
+    IS_MISSING_FIELD_NUMBER: _builtins.int
+    IS_ERASED_FIELD_NUMBER: _builtins.int
+    HIGH_WATERMARK_FIELD_NUMBER: _builtins.int
+    SKIPPED_OFFSETS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id."""
     partition: _builtins.int
@@ -2550,6 +2611,16 @@ class ReplicaReport(_message.Message):
     """As leader, it has committed records that were written after the members of `last_known_isr` left the in-sync replicas."""
     resume_offset: _builtins.int
     """As recovering leader, the offset that its next record will get. Groups that are past it are moved back."""
+    directory: _builtins.str
+    """Id of the log directory that has its log; empty if the report does not say."""
+    is_missing: _builtins.bool
+    """The broker lacks the log that `directories` names. `offline` is set too."""
+    is_erased: _builtins.bool
+    """The broker has given up this log of a hidden topic, to make room. `offline` is set too."""
+    high_watermark: _builtins.int
+    """As leader, the offset below which it has committed records; 0 if the report does not say."""
+    skipped_offsets: _builtins.int
+    """With `resume_offset`, how many offsets it has left out just before, to reach `min_resume_offset`."""
     @_builtins.property
     def log_end(self) -> Global___LogEnd:
         """Given while the partition has no leader."""
@@ -2565,10 +2636,15 @@ class ReplicaReport(_message.Message):
         log_end: Global___LogEnd | None = ...,
         committed_without_last_known_isr: _builtins.bool = ...,
         resume_offset: _builtins.int | None = ...,
+        directory: _builtins.str = ...,
+        is_missing: _builtins.bool = ...,
+        is_erased: _builtins.bool = ...,
+        high_watermark: _builtins.int = ...,
+        skipped_offsets: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "_resume_offset", b"_resume_offset", "log_end", b"log_end", "resume_offset", b"resume_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "_resume_offset", b"_resume_offset", "committed_without_last_known_isr", b"committed_without_last_known_isr", "leader_epoch", b"leader_epoch", "log_end", b"log_end", "offline", b"offline", "partition", b"partition", "partition_epoch", b"partition_epoch", "resume_offset", b"resume_offset", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "_resume_offset", b"_resume_offset", "committed_without_last_known_isr", b"committed_without_last_known_isr", "directory", b"directory", "high_watermark", b"high_watermark", "is_erased", b"is_erased", "is_missing", b"is_missing", "leader_epoch", b"leader_epoch", "log_end", b"log_end", "offline", b"offline", "partition", b"partition", "partition_epoch", b"partition_epoch", "resume_offset", b"resume_offset", "skipped_offsets", b"skipped_offsets", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__log_end: _TypeAlias = _typing.Literal["log_end"]  # noqa: Y015
     _WhichOneofArgType__log_end: _TypeAlias = _typing.Literal["_log_end", b"_log_end"]  # noqa: Y015
@@ -2580,6 +2656,62 @@ class ReplicaReport(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__resume_offset) -> _WhichOneofReturnType__resume_offset | None: ...
 
 Global___ReplicaReport: _TypeAlias = ReplicaReport  # noqa: Y015
+
+@_typing.final
+class GiveUpReplicasRequest(_message.Message):
+    """Request of `GiveUpReplicas`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.int
+    """The broker that lacks the logs."""
+    topic_id: _builtins.str
+    """Topic id."""
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Partition numbers."""
+
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.int = ...,
+        topic_id: _builtins.str = ...,
+        partitions: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GiveUpReplicasRequest: _TypeAlias = GiveUpReplicasRequest  # noqa: Y015
+
+@_typing.final
+class GiveUpReplicasResponse(_message.Message):
+    """Response of `GiveUpReplicas`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The partitions whose replicas were missing, and are now given up."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GiveUpReplicasResponse: _TypeAlias = GiveUpReplicasResponse  # noqa: Y015
 
 @_typing.final
 class ReportReplicasRequest(_message.Message):

@@ -123,6 +123,11 @@ class ClusterMetadataServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasResponse.FromString,
                 _registered_method=True)
+        self.GiveUpReplicas = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterMetadataService/GiveUpReplicas',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GiveUpReplicasRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GiveUpReplicasResponse.FromString,
+                _registered_method=True)
         self.ElectLeaders = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterMetadataService/ElectLeaders',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ElectLeadersRequest.SerializeToString,
@@ -364,6 +369,16 @@ class ClusterMetadataServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GiveUpReplicas(self, request, context):
+        """Lets partitions go on without the logs that a broker has reported as missing. Records that only those logs had are lost.
+        Partitions that are unknown, or whose replica is not missing, are left alone. Idempotent.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ElectLeaders(self, request, context):
         """Moves leadership of partitions to their preferred, or any live, in-sync replica.
 
@@ -572,6 +587,11 @@ def add_ClusterMetadataServiceServicer_to_server(servicer, server):
                     servicer.ReportReplicas,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasResponse.SerializeToString,
+            ),
+            'GiveUpReplicas': grpc.unary_unary_rpc_method_handler(
+                    servicer.GiveUpReplicas,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GiveUpReplicasRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GiveUpReplicasResponse.SerializeToString,
             ),
             'ElectLeaders': grpc.unary_unary_rpc_method_handler(
                     servicer.ElectLeaders,
@@ -1075,6 +1095,33 @@ class ClusterMetadataService:
             '/aquifer.metadata.v1.ClusterMetadataService/ReportReplicas',
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ReportReplicasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GiveUpReplicas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterMetadataService/GiveUpReplicas',
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GiveUpReplicasRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GiveUpReplicasResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -153,6 +153,12 @@ class ClusterMetadataServiceStub:
     Errors:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the registration has ended.
     """
+    GiveUpReplicas: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GiveUpReplicasRequest, _cluster_metadata_service_pb2.GiveUpReplicasResponse]
+    """Lets partitions go on without the logs that a broker has reported as missing. Records that only those logs had are lost.
+    Partitions that are unknown, or whose replica is not missing, are left alone. Idempotent.
+
+    Errors: none beyond the service's.
+    """
     ElectLeaders: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ElectLeadersRequest, _cluster_metadata_service_pb2.ElectLeadersResponse]
     """Moves leadership of partitions to their preferred, or any live, in-sync replica.
 
@@ -354,6 +360,12 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
 
     Errors:
     * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the registration has ended.
+    """
+    GiveUpReplicas: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GiveUpReplicasRequest, _cluster_metadata_service_pb2.GiveUpReplicasResponse]  # type: ignore[assignment]
+    """Lets partitions go on without the logs that a broker has reported as missing. Records that only those logs had are lost.
+    Partitions that are unknown, or whose replica is not missing, are left alone. Idempotent.
+
+    Errors: none beyond the service's.
     """
     ElectLeaders: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ElectLeadersRequest, _cluster_metadata_service_pb2.ElectLeadersResponse]  # type: ignore[assignment]
     """Moves leadership of partitions to their preferred, or any live, in-sync replica.
@@ -648,6 +660,18 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `FAILED_PRECONDITION` (STALE_BROKER_EPOCH): the registration has ended.
+        """
+
+    @_abc_1.abstractmethod
+    def GiveUpReplicas(
+        self,
+        request: _cluster_metadata_service_pb2.GiveUpReplicasRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_metadata_service_pb2.GiveUpReplicasResponse, _abc.Awaitable[_cluster_metadata_service_pb2.GiveUpReplicasResponse]]:
+        """Lets partitions go on without the logs that a broker has reported as missing. Records that only those logs had are lost.
+        Partitions that are unknown, or whose replica is not missing, are left alone. Idempotent.
+
+        Errors: none beyond the service's.
         """
 
     @_abc_1.abstractmethod

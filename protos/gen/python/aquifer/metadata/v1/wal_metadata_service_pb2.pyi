@@ -210,7 +210,7 @@ class ListWalPinsResponse(_message.Message):
     oldest_age_ms: _builtins.int
     """Age of the oldest."""
     reason: _builtins.str
-    """`grace_period`, `not_released`, `no_leader`, `expiration_paused`, `topic_deleting` or `unknown_topic`."""
+    """`grace_period`, `not_released`, `no_leader`, `loss_not_accepted`, `expiration_paused`, `topic_deleting` or `unknown_topic`."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""

@@ -312,6 +312,11 @@ topic_partition = _table(
     Column("leader_recovering", Boolean, nullable=False, server_default="false"),
     # That of its `coordinated_log`, for the watch.
     Column("shard", Integer, nullable=False, server_default="0"),
+    Column("directories", JSONB, nullable=False, server_default="{}"),
+    Column("missing_replicas", JSONB, nullable=False, server_default="{}"),
+    Column("min_resume_offset", BigInteger, nullable=False, server_default="0"),
+    # The last high watermark that a leader has reported. It is not in `partition_bounds`, where it could hide a fall from the audit.
+    Column("reported_end", BigInteger, nullable=False, server_default="0"),
     # The latest leader recoveries as [leader epoch, resume offset], newest first.
     Column("resumed_at", JSONB, nullable=False, server_default="[]"),
     Index("topic_partition_by_leader", "leader"),

@@ -8,15 +8,23 @@ Such a leader, and an only replica that may have lost records, is `leader_recove
 takes no writes until it has reported the offset at which its log resumes. The state belongs to the
 partition, so it outlasts crashes and further elections.
 
+A broker that lacks the log that `directories` names reports its replica as missing, and does not begin it again. Once the
+partition has a leader, the replica is released, and is refilled from there. Without a leader, the partition waits for
+the missing log, unless another replica is known to be as complete, or until the operator gives the log up.
+
 `live` holds the brokers with a lease. `unclean` is the topic's `unclean.leader.election.enable`.
 A transition with nothing to do returns an equal partition.
 """
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from typing import TypeVar
 
 from aquifer_core.cluster_metadata.topology import (
+    DIRECTORIES_FEATURE,
     NO_LEADER,
+    UNKNOWN_DIRECTORY,
+    BrokerInfo,
     IsrChange,
     PartitionInfo,
     ReplicaReport,
@@ -28,6 +36,8 @@ from aquifer_core.errors import (
     NotLeaderError,
     StaleLeaderEpochError,
 )
+
+_T = TypeVar("_T")
 
 
 def created(number: int, replicas: tuple[int, ...], live: Collection[int]) -> PartitionInfo:
@@ -58,11 +68,32 @@ def registered(
     If it leads again it gets a new leader epoch, because its previous process may still be running.
     """
     after = _withdrawn(partition, {broker_id}, live, intact=intact)
-    after = replace(after, offline_replicas=_without(after.offline_replicas, {broker_id}))
-    after = _with_leader(after, live, unclean=unclean)
+    after = _with_leader(_online(after, {broker_id}), live, unclean=unclean)
     if after.leader == partition.leader == broker_id:
         after = replace(after, leader_epoch=after.leader_epoch + 1)
     return _versioned(partition, after)
+
+
+def succeeded(partition: PartitionInfo, former: BrokerInfo, broker: BrokerInfo) -> PartitionInfo:
+    """Prepares `directories` for a broker's new process. It precedes `registered`.
+
+    A replica whose directory was never reported is assumed to have had a log, if the broker may have lost sight of it.
+    """
+    broker_id = broker.broker_id
+    if DIRECTORIES_FEATURE not in broker.features:
+        # Releases up to 0.7.0 would let the entry go stale.
+        return replace(partition, directories=_except(partition.directories, {broker_id}))
+    has_lost_dir = not {*former.log_dirs} <= {*broker.log_dirs, UNKNOWN_DIRECTORY}
+    # Those releases have reported the logs of a missing dir only as offline.
+    was_offline = (
+        DIRECTORIES_FEATURE not in former.features and broker_id in partition.offline_replicas
+    )
+    was_led = partition.leader_epoch > 0 or partition.leader != NO_LEADER
+    if (has_lost_dir or was_offline) and was_led and broker_id in partition.possibly_complete:
+        return replace(
+            partition, directories={broker_id: UNKNOWN_DIRECTORY, **partition.directories}
+        )
+    return partition
 
 
 def fenced(
@@ -80,26 +111,47 @@ def reported(
     live: Collection[int],
     *,
     unclean: bool,
+    known_end: int = 0,
 ) -> PartitionInfo:
-    """Applies a live broker's report on its replica."""
+    """Applies a live broker's report on its replica. `known_end` is the offset that the partition is known to have reached."""
     if broker_id not in partition.replicas or report.leader_epoch != partition.leader_epoch:
         return partition
-    offline = set(partition.offline_replicas) - {broker_id}
-    after = partition
-    if report.offline:
-        offline.add(broker_id)
-        after = _withdrawn(partition, {broker_id}, live, intact=False)
+    if report.is_missing and broker_id not in partition.directories:
+        return partition  # It has been released since.
+    after = _online(partition, {broker_id})
+    if report.is_erased:
+        after = replace(after, directories=_except(after.directories, {broker_id}))
+    elif report.is_missing:
+        after = replace(after, missing_replicas={**after.missing_replicas, broker_id: known_end})
+    elif report.directory:
+        after = replace(after, directories={**after.directories, broker_id: report.directory})
+    if report.offline or report.is_missing:
+        offline = _among(after.replicas, {*after.offline_replicas, broker_id})
+        after = _withdrawn(
+            replace(after, offline_replicas=offline), {broker_id}, live, intact=False
+        )
     elif report.log_end is not None and partition.leader == NO_LEADER:
-        after = replace(partition, log_ends={**partition.log_ends, broker_id: report.log_end})
+        after = replace(after, log_ends={**after.log_ends, broker_id: report.log_end})
     elif report.resume_offset is not None and partition.leader == broker_id:
-        after = replace(partition, leader_recovering=False)
+        after = replace(after, leader_recovering=False, min_resume_offset=0)
     elif (
         report.committed_without_last_known_isr
         and partition.leader == broker_id
         and partition.partition_epoch == report.partition_epoch
     ):
-        after = replace(partition, last_known_isr=())
-    after = replace(after, offline_replicas=_among(partition.replicas, offline))
+        after = replace(after, last_known_isr=())
+    return _versioned(partition, _with_leader(after, live, unclean=unclean))
+
+
+def given_up(
+    partition: PartitionInfo, broker_id: int, live: Collection[int], *, unclean: bool
+) -> PartitionInfo:
+    """Stops waiting for a missing replica's log. The next leader skips the offsets that are known to have been given out."""
+    if (known_end := partition.missing_replicas.get(broker_id)) is None:
+        return partition
+    after = _released(_withdrawn(partition, {broker_id}, live, intact=False), {broker_id})
+    if broker_id in partition.possibly_complete:
+        after = replace(after, min_resume_offset=max(after.min_resume_offset, known_end))
     return _versioned(partition, _with_leader(after, live, unclean=unclean))
 
 
@@ -179,7 +231,7 @@ def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int
         if change.broker_epochs.get(added, live[added]) != live[added]:
             raise ConcurrentUpdateError(f"broker {added} has registered again since it fetched")
     # A broker without LEADER_RECOVERY_FEATURE leads at once and never reports a resume offset.
-    after = replace(_with_members(partition, members), leader_recovering=False)
+    after = replace(_with_members(partition, members), leader_recovering=False, min_resume_offset=0)
     return _versioned(partition, _completed(after, live))
 
 
@@ -207,7 +259,7 @@ def reassignment_cancelled(partition: PartitionInfo, live: Collection[int]) -> P
     original = partition.original_replicas
     if not original:
         return partition
-    needed = _without(partition.isr + partition.last_known_isr, original)
+    needed = _without(partition.possibly_complete, original)
     if needed and not _among(_available(partition, live), _among(original, partition.isr)):
         raise InvalidRequestError(
             f"cancelling could lose records: wait until one of the original replicas {list(original)} is in sync",
@@ -227,15 +279,30 @@ def _withdrawn(
     return replace(
         _with_members(partition, isr),
         leader=NO_LEADER if partition.leader in broker_ids else partition.leader,
-        log_ends={
-            replica: end for replica, end in partition.log_ends.items() if replica not in broker_ids
-        },
+        log_ends=_except(partition.log_ends, broker_ids),
         leader_recovering=partition.leader_recovering or (is_only_replica and not intact),
     )
 
 
+def _online(partition: PartitionInfo, broker_ids: Collection[int]) -> PartitionInfo:
+    return replace(
+        partition,
+        offline_replicas=_without(partition.offline_replicas, broker_ids),
+        missing_replicas=_except(partition.missing_replicas, broker_ids),
+    )
+
+
+def _released(partition: PartitionInfo, broker_ids: Collection[int]) -> PartitionInfo:
+    """Lets missing replicas begin again, with logs on which nothing relies until they are in sync."""
+    return replace(
+        _online(partition, broker_ids),
+        directories=_except(partition.directories, broker_ids),
+        last_known_isr=_without(partition.last_known_isr, broker_ids),
+    )
+
+
 def _with_members(partition: PartitionInfo, isr: Collection[int]) -> PartitionInfo:
-    former = _without(partition.isr + partition.last_known_isr, isr)
+    former = _without(partition.possibly_complete, isr)
     return replace(
         partition,
         isr=_among(partition.replicas, isr),
@@ -254,13 +321,24 @@ def _with_leader(
         return _completed(leading, live)
     if not available or (partition.isr and not unclean):
         return partition
-    awaited = {*available, *(() if unclean else _possibly_complete(partition))}
+    if not unclean and _needs_missing_log(partition):
+        return partition
+    others = () if unclean else _without(_possibly_best(partition), partition.missing_replicas)
+    awaited = {*available, *others}
     if len(partition.replicas) > 1 and not awaited <= partition.log_ends.keys():
         return partition
     return _completed(_led_by_best_log(partition, available), live)
 
 
-def _possibly_complete(partition: PartitionInfo) -> tuple[int, ...]:
+def _needs_missing_log(partition: PartitionInfo) -> bool:
+    """Whether a missing log may have committed records that no reported log is known to have."""
+    members, missing = partition.last_known_isr, partition.missing_replicas
+    ends = (partition.log_ends[replica].offset for replica in _among(members, partition.log_ends))
+    reached = max(ends, default=-1)
+    return any(reached < missing[replica] for replica in _among(members, missing))
+
+
+def _possibly_best(partition: PartitionInfo) -> tuple[int, ...]:
     """The replicas that may have the best log: any, unless a last known ISR member has records."""
     ends = partition.log_ends
     has_records = any(
@@ -313,23 +391,28 @@ def _completed(partition: PartitionInfo, live: Collection[int]) -> PartitionInfo
 def _reduced_to(
     partition: PartitionInfo, replicas: tuple[int, ...], live: Collection[int]
 ) -> PartitionInfo:
+    removed = _without(partition.replicas, replicas)
     after = replace(
         partition,
         replicas=replicas,
         target_replicas=(),
         original_replicas=(),
         leader=partition.leader if partition.leader in replicas else NO_LEADER,
-        offline_replicas=_among(replicas, partition.offline_replicas),
-        log_ends={
-            replica: end for replica, end in partition.log_ends.items() if replica in replicas
-        },
+        log_ends=_except(partition.log_ends, removed),
     )
-    return _with_leader(_with_members(after, after.isr), live, unclean=False)
+    after = _released(_with_members(after, after.isr), removed)
+    return _with_leader(after, live, unclean=False)
 
 
 def _versioned(before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
+    if after.missing_replicas and after.leader != NO_LEADER:
+        after = _released(after, after.missing_replicas)
     if after == before:
         return before
+    if after.directories != before.directories and before == replace(
+        after, directories=before.directories
+    ):
+        return after  # A new partition epoch would fail the leader's pending ISR change.
     if after.leader != before.leader:
         after = replace(after, leader_epoch=after.leader_epoch + 1, log_ends={})
     return replace(after, partition_epoch=before.partition_epoch + 1)
@@ -359,3 +442,7 @@ def _among(broker_ids: Iterable[int], allowed: Collection[int]) -> tuple[int, ..
 
 def _without(broker_ids: Iterable[int], excluded: Collection[int]) -> tuple[int, ...]:
     return tuple(broker_id for broker_id in broker_ids if broker_id not in excluded)
+
+
+def _except(by_broker: Mapping[int, _T], excluded: Collection[int]) -> dict[int, _T]:
+    return {key: value for key, value in by_broker.items() if key not in excluded}

@@ -217,6 +217,15 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         )
         return pb.ReportReplicasResponse()
 
+    async def GiveUpReplicas(
+        self, request: pb.GiveUpReplicasRequest, context: object
+    ) -> pb.GiveUpReplicasResponse:
+        stored.CHANGED_PARTITIONS.check(len(request.partitions))
+        given_up = await self._stores.partitions.give_up_replicas(
+            request.broker_id, uuid_from_pb(request.topic_id, "topic_id"), request.partitions
+        )
+        return pb.GiveUpReplicasResponse(partitions=given_up)
+
     async def ElectLeaders(
         self, request: pb.ElectLeadersRequest, context: object
     ) -> pb.ElectLeadersResponse:

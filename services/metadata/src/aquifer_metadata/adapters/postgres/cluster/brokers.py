@@ -1,13 +1,18 @@
 """Broker registration, leases and the resulting leadership changes."""
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 from typing import Any
 
 from aquifer_core.bounds.stored import BROKERS
-from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE, BrokerInfo, Lease
+from aquifer_core.cluster_metadata.topology import (
+    STATELESS_FEATURE,
+    BrokerInfo,
+    Lease,
+    PartitionInfo,
+)
 from aquifer_core.errors import (
     ErrorReason,
     InvalidRequestError,
@@ -347,10 +352,20 @@ class SqlBrokerStore:
             existing.incarnation == announced.incarnation
             or existing.broker_epoch == announced.previous_broker_epoch
         )
+        former = announced if existing is None else rows.broker_from_row(existing)
+
+        def registered(
+            partition: PartitionInfo, *, live: Mapping[int, int], unclean: bool
+        ) -> PartitionInfo:
+            prepared = leadership.succeeded(partition, former, announced)
+            return leadership.registered(
+                prepared, announced.broker_id, live, intact=intact, unclean=unclean
+            )
+
         await apply_transition(
             changes,
             topic_partition.c.replicas.contains([announced.broker_id]),
-            partial(leadership.registered, broker_id=announced.broker_id, intact=intact),
+            registered,
             brokers_before=brokers,
         )
         await brokers_changed(changes, orderly=True, before=before)

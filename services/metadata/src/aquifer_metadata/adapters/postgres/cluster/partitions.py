@@ -1,6 +1,6 @@
 """Applies the election rules to stored partitions, one transaction per batch."""
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
 from aquifer_core.cluster_metadata.topology import (
@@ -20,6 +20,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.escaping import shortened
 from sqlalchemy import ColumnElement, Integer, any_, literal, select
 from sqlalchemy.dialects.postgresql import ARRAY
@@ -27,10 +28,9 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster import rows
-from aquifer_metadata.adapters.postgres.cluster.bounds import raise_ends
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.known_ends import ReportedEnds, known_ends
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
-from aquifer_metadata.adapters.postgres.coordination.group_rewind import ResumedLog, rewind_groups
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
@@ -129,35 +129,56 @@ class SqlPartitionStore:
                     reason=ErrorReason.STALE_BROKER_EPOCH,
                     metadata={"brokerId": str(broker_id)},
                 )
-            resumed: list[ResumedLog] = []
-            ends: list[ResumedLog] = []
+            reported_ends = ReportedEnds()
+            missing = [_key_of(report) for report in reports if report.is_missing]
+            known = await known_ends(changes.connection, missing)
 
             def reported(report: ReplicaReport, stored: rows.StoredPartition) -> PartitionInfo:
                 before = stored.state
                 if stored.coordinated:
                     return homes.reported(before, broker_id, report)
-                after = leadership.reported(before, broker_id, report, live, unclean=stored.unclean)
-                is_leader = (before.leader, before.leader_epoch) == (broker_id, report.leader_epoch)
-                if stored.is_hidden and is_leader and report.log_end is not None:
-                    ends.append(ResumedLog(*stored.key, report.leader_epoch, report.log_end.offset))
-                has_recovered = before.leader_recovering and not after.leader_recovering
-                if has_recovered and report.resume_offset is not None:
-                    resumed.append(
-                        ResumedLog(*stored.key, after.leader_epoch, report.resume_offset)
-                    )
+                known_end = known.get(stored.key, 0)
+                after = leadership.reported(
+                    before, broker_id, report, live, unclean=stored.unclean, known_end=known_end
+                )
+                if (before.leader, before.leader_epoch) == (broker_id, report.leader_epoch):
+                    reported_ends.add(stored, report, after)
                 return after
 
             loaded = await _by_id(changes.connection, reports)
             results = await _apply_each(changes, zip(reports, loaded, strict=True), reported)
-            await raise_ends(changes.connection, ends)
-            await rewind_groups(changes.connection, resumed)
-            changes.topic_ids.update(log.topic_id for log in resumed)  # their gaps may have changed
+            await reported_ends.store(changes)
             outcomes = zip(loaded, results, strict=True)
             if any(stored and stored.coordinated and result.changed for stored, result in outcomes):
                 await move_homes(changes)
             return results
 
         await self._write(work)
+
+    async def give_up_replicas(
+        self, broker_id: int, topic_id: KafkaUuid, partitions: Collection[int]
+    ) -> list[int]:
+        async def work(changes: ClusterTransaction) -> list[PartitionResult]:
+            live = await rows.live_broker_epochs(changes.connection)
+            loaded = await rows.load_partitions(
+                changes.connection,
+                topic_partition.c.topic_id == rows.to_uuid(topic_id),
+                topic_partition.c.partition == any_(literal(list(partitions), ARRAY(Integer))),
+            )
+            return await _apply_each(
+                changes,
+                [
+                    (TopicPartition(topic=stored.topic, partition=stored.state.partition), stored)
+                    for stored in loaded
+                    if broker_id in stored.state.missing_replicas
+                ],
+                lambda _, stored: leadership.given_up(
+                    stored.state, broker_id, live, unclean=stored.unclean
+                ),
+            )
+
+        results, _ = await self._write(work)
+        return [result.partition.partition for result in results if result.partition]
 
     async def elect_leaders(
         self, partitions: Sequence[TopicPartition], *, unclean: bool, per_partition: bool = False
@@ -298,10 +319,14 @@ async def _store(
     changes.note_partitions(changed)
 
 
+def _key_of(request: IsrChange | ReplicaReport | HiddenPartition) -> rows.PartitionKey:
+    return rows.to_uuid(request.topic_id), request.partition
+
+
 async def _by_id(
     connection: AsyncConnection, requests: Sequence[IsrChange | ReplicaReport | HiddenPartition]
 ) -> list[rows.StoredPartition | None]:
-    keys = [(rows.to_uuid(request.topic_id), request.partition) for request in requests]
+    keys = list(map(_key_of, requests))
     numbers = literal(list({number for _, number in keys}), ARRAY(Integer))
     stored = await rows.load_partitions(
         connection,

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from itertools import islice
+from sys import intern
 from typing import Any, Final, NamedTuple, TypeVar
 
 from aquifer_core.cluster_metadata import topology
@@ -70,11 +71,12 @@ _ELECTION_CONFIGS = (
     DISKLESS_USED,
     READ_REPLICA_OF,
 )
+_BESIDE_STATE = {topic_partition.c.resumed_at.name, topic_partition.c.reported_end.name}
 _UPDATE_PARTITIONS = update_of_rows(
-    topic_partition, keep={topic_partition.c.resumed_at.name, topic_partition.c.shard.name}
+    topic_partition, keep={*_BESIDE_STATE, topic_partition.c.shard.name}
 )
 _STATE_COLUMNS = ", ".join(
-    column.name for column in topic_partition.c if column is not topic_partition.c.resumed_at
+    column.name for column in topic_partition.c if column.name not in _BESIDE_STATE
 )
 _INSERT_PARTITIONS = text(f"""
 INSERT INTO topic_partition ({_STATE_COLUMNS})
@@ -176,7 +178,8 @@ def broker_values(value: topology.BrokerInfo) -> dict[str, Any]:
 def partition_from_row(row: Sequence[Any]) -> topology.PartitionInfo:
     """Converts a row that begins with the columns of `topic_partition`. Reading them by name would take twice as long."""
     _, number, replicas, isr, leader, leader_epoch, partition_epoch, *rest = row
-    target, original, offline, last_known_isr, log_ends, is_recovering, shard, *_ = rest
+    target, original, offline, last_known_isr, log_ends, is_recovering, shard, *rest = rest
+    directories, missing, min_resume_offset, *_ = rest
     return topology.PartitionInfo(
         partition=number,
         replicas=tuple(replicas),
@@ -191,6 +194,9 @@ def partition_from_row(row: Sequence[Any]) -> topology.PartitionInfo:
         log_ends={int(broker_id): topology.LogEnd(**end) for broker_id, end in log_ends.items()},
         leader_recovering=is_recovering,
         shard=shard,
+        directories={int(broker_id): intern(place) for broker_id, place in directories.items()},
+        missing_replicas={int(broker_id): end for broker_id, end in missing.items()},
+        min_resume_offset=min_resume_offset,
     )
 
 
@@ -211,6 +217,9 @@ def partition_values(topic_id: uuid.UUID, value: topology.PartitionInfo) -> dict
         "log_ends": {str(broker_id): asdict(end) for broker_id, end in value.log_ends.items()},
         "leader_recovering": value.leader_recovering,
         "shard": value.shard,
+        "directories": dict(value.directories),
+        "missing_replicas": dict(value.missing_replicas),
+        "min_resume_offset": value.min_resume_offset,
     }
 
 

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 _REMEMBERED: Final = 16
 
-_RESUMED: Final = """unnest(
+RESUMED: Final = """unnest(
   CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS int[]), CAST(:offsets AS bigint[])
 ) r (topic_id, partition, leader_epoch, resume_offset)"""
 _CLIPPED_RANGES: Final = """(
@@ -25,7 +25,7 @@ _CLIPPED_RANGES: Final = """(
 _SAVED: Final = "LEFT JOIN resumed r ON (r.topic_id, r.partition) = (d.topic_id, CAST(saved ->> 'partition' AS int))"
 # The positions that the trash has saved for a deleted topic.
 _IN_TRASH: Final = f"""
-WITH resumed AS (SELECT * FROM {_RESUMED})
+WITH resumed AS (SELECT * FROM {RESUMED})
 UPDATE deleted_topic d SET
   group_offsets = (
     SELECT coalesce(jsonb_agg(CASE WHEN CAST(saved ->> 'offset' AS bigint) > resume_offset
@@ -43,31 +43,32 @@ _STATEMENTS: Final = tuple(
     for statement in (
         f"""
 UPDATE topic_partition p
-SET resumed_at = (jsonb_build_array(jsonb_build_array(r.leader_epoch, resume_offset)) || resumed_at) - {_REMEMBERED}
-FROM {_RESUMED} WHERE p.topic_id = r.topic_id AND p.partition = r.partition
+SET resumed_at = (jsonb_build_array(jsonb_build_array(r.leader_epoch, resume_offset)) || resumed_at) - {_REMEMBERED},
+  reported_end = least(reported_end, resume_offset)
+FROM {RESUMED} WHERE p.topic_id = r.topic_id AND p.partition = r.partition
 """,
         # Pending offsets go first: a transaction that ends meanwhile moves them to group_offset.
         f"""
 UPDATE pending_group_offset o SET "offset" = resume_offset, leader_epoch = -1
-FROM {_RESUMED} WHERE o.topic_id = r.topic_id AND o.partition = r.partition AND "offset" > resume_offset
+FROM {RESUMED} WHERE o.topic_id = r.topic_id AND o.partition = r.partition AND "offset" > resume_offset
 """,
         f"""
 UPDATE group_offset o SET "offset" = resume_offset, leader_epoch = -1
-FROM {_RESUMED} JOIN topic t USING (topic_id)
+FROM {RESUMED} JOIN topic t USING (topic_id)
 WHERE o.topic = t.name AND o.partition = r.partition AND "offset" > resume_offset
 """,
         # The new records are in no gap either.
         f"""
 WITH reused AS (
-  DELETE FROM offset_gap g USING {_RESUMED}
+  DELETE FROM offset_gap g USING {RESUMED}
   WHERE g.topic_id = r.topic_id AND g.partition = r.partition AND start_offset >= resume_offset)
-UPDATE offset_gap g SET end_offset = resume_offset FROM {_RESUMED}
+UPDATE offset_gap g SET end_offset = resume_offset FROM {RESUMED}
 WHERE g.topic_id = r.topic_id AND g.partition = r.partition AND start_offset < resume_offset AND end_offset > resume_offset
 """,
         # Resetting the token ends the claim of a former leader that is still running.
         f"""
 UPDATE share_state s SET token = 0, start_offset = least(start_offset, resume_offset), ranges = {_CLIPPED_RANGES.format(ranges="ranges")}
-FROM {_RESUMED} WHERE s.topic_id = r.topic_id AND s.partition = r.partition
+FROM {RESUMED} WHERE s.topic_id = r.topic_id AND s.partition = r.partition
 """,
         _IN_TRASH,
     )
@@ -90,15 +91,16 @@ async def rewind_groups(connection: AsyncConnection, logs: Sequence[ResumedLog])
     """
     if logs:
         for statement in _STATEMENTS:
-            await connection.execute(statement, _columns(logs))
+            await connection.execute(statement, as_columns(logs))
 
 
 async def rewind_saved_groups(connection: AsyncConnection, logs: Sequence[ResumedLog]) -> None:
     """Does the same only for the positions that the trash has saved."""
-    await connection.execute(text(_IN_TRASH), _columns(logs))
+    await connection.execute(text(_IN_TRASH), as_columns(logs))
 
 
-def _columns(logs: Sequence[ResumedLog]) -> dict[str, object]:
+def as_columns(logs: Sequence[ResumedLog]) -> dict[str, object]:
+    """Returns the parameters of `RESUMED`."""
     columns = map(list, zip(*logs, strict=True))
     return dict(zip(("topic_ids", "partitions", "epochs", "offsets"), columns, strict=True))
 

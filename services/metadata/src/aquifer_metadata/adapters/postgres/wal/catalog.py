@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.wal import (
     validated_floor,
 )
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.health._bounds import Move
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import Row, text
@@ -27,6 +28,14 @@ from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KE
 
 _PAGE_SIZE: Final = 200
 NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
+
+# The second condition covers the time until the audit has looked at a log that has resumed.
+_HAS_OPEN_LOSS: Final = f"""EXISTS (
+  SELECT FROM partition_bounds b WHERE (b.topic_id, b.partition) = (tp.topic_id, tp.partition) AND (
+    losses @> '[["{Move.END_FELL}"]]' OR EXISTS (
+      SELECT FROM jsonb_array_elements(tp.resumed_at) resumed
+      WHERE (resumed ->> 0)::int > b.leader_epoch AND (resumed ->> 1)::bigint < b.end_offset)))"""
+"""Whether the log of the partition `tp` has lost records at its end, and nobody has accepted that. WAL files may be their only copy."""
 
 _ADD: Final = text(f"""
 WITH added AS (
@@ -55,7 +64,7 @@ ORDER BY epoch, name LIMIT {_PAGE_SIZE}
 """)
 _PINS: Final = text(f"""
 SELECT p.*, tp.leader, r.delete_state, {KEEPS_WAL_FILES} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent,
-  EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id) AS is_in_trash
+  EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id) AS is_in_trash, {_HAS_OPEN_LOSS} AS has_open_loss
 FROM (
   SELECT topic_id, partition, min(topic) AS topic, count(*) AS files, min(epoch) AS epoch,
     greatest({NOW_MS} - min(created_ms), 0) AS oldest_age_ms
@@ -67,8 +76,8 @@ ORDER BY p.topic, p.partition
 """)
 # One statement, so the leader epoch is not older than the floor.
 _FLOOR_AND_LEADER_EPOCH: Final = text(f"""
-SELECT wal_floor, leader_epoch FROM cluster, topic_partition JOIN {HOSTED} t USING (topic_id)
-WHERE topic_id = :topic_id AND partition = :partition AND NOT {KEEPS_WAL_FILES} AND NOT {DELETION_SUSPENDED}
+SELECT wal_floor, leader_epoch FROM cluster, topic_partition tp JOIN {HOSTED} t USING (topic_id)
+WHERE topic_id = :topic_id AND partition = :partition AND NOT {KEEPS_WAL_FILES} AND NOT {DELETION_SUSPENDED} AND NOT {_HAS_OPEN_LOSS}
 """)
 _RELEASE: Final = text("""
 DELETE FROM wal_pin WHERE topic_id = :topic_id AND partition = :partition AND epoch <= :floor
@@ -149,7 +158,7 @@ class SqlWalCatalog:
                 leader=NO_LEADER if row.leader is None else row.leader,
                 files=row.files,
                 oldest_age_ms=row.oldest_age_ms,
-                reason=pin_reason(row),
+                reason=PinReason.LOSS_NOT_ACCEPTED if row.has_open_loss else pin_reason(row),
             )
             for row in await self._database.rows(_PINS)
         ]

@@ -1,0 +1,53 @@
+"""A broker without the only copy of a partition serves nothing in its place."""
+
+import shutil
+
+import pytest
+from aquifer_broker.app import BrokerNode
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_core.errors import InvalidConfigurationError
+from fixtures.broker.logs import client_batch
+from fixtures.broker.node import broker_properties
+from fixtures.broker.replicated_brokers import ReplicatedBrokers, produce
+from fixtures.polling import eventually
+from kio.schema.errors import ErrorCode
+
+
+@pytest.fixture
+async def cluster(tmp_path):
+    async with ReplicatedBrokers(tmp_path) as brokers:
+        yield brokers
+
+
+@pytest.mark.parametrize("lost", ["1", "1/t-0"])
+async def test_the_partition_is_offline_until_its_log_returns_or_is_given_up(cluster, lost):
+    place, away = cluster.root / lost, cluster.root / "away"
+
+    async def start_without_log():
+        await cluster.stop(1)
+        place.rename(away)
+        await cluster.start(1)
+        await eventually(lambda: cluster.metadata.topics["t"].partitions[0].missing_replicas)
+        error, _ = await produce(await cluster.connect(1), client_batch())
+        assert error is ErrorCode.kafka_storage_error
+        assert not (cluster.root / "1/t-0").exists()
+
+    await cluster.start(1)
+    await produce(await cluster.create(1), client_batch(5))
+    await start_without_log()
+    await cluster.stop(1)
+    shutil.rmtree(place, ignore_errors=True)
+    away.rename(place)
+    await cluster.start(1)
+    assert await produce(await cluster.leader(1), client_batch()) == (ErrorCode.none, 5)
+
+    await start_without_log()
+    assert await cluster.metadata.give_up_replicas(1) == 1
+    assert await produce(await cluster.leader(1), client_batch()) == (ErrorCode.none, 6)
+
+
+async def test_a_broker_with_disks_must_name_them(tmp_path):
+    properties = broker_properties(tmp_path, 1)
+    del properties["log.dirs"]
+    with pytest.raises(InvalidConfigurationError, match=r"log\.dirs.*/tmp/kafka-logs"):
+        await BrokerNode(BrokerConfig.parse(properties)).__aenter__()
