@@ -312,3 +312,31 @@ async def test_what_was_deleted_while_tiering_was_off_does_not_return(cluster):
     await cluster.side("back").until_offset(LATEST, 25)
     kept = [b"%d" % each for each in (*range(10), *range(15, 25))]
     assert await read_committed(bootstrap(cluster.nodes[1]), "back") == kept
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("is_emptied", [True, False])
+async def test_a_deletion_while_tiering_is_off_does_not_return_once_it_is_on_again(
+    cluster, is_emptied
+):
+    """The earlier segment has the first ten records. It stays in the trash on its own terms."""
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await cluster.json(f"aquifer topics alter tiered {DISABLE} --yes")
+    await cluster.until_trashed("tiered", 10)
+    if is_emptied:
+        await cluster.json("aquifer trash empty tiered --yes")
+    await cluster.delete_records("tiered", 6)
+
+    await eventually(
+        lambda: cluster.json("aquifer topics alter tiered --set remote.storage.enable=true")
+    )
+    await cluster.tier("tiered")
+
+    if is_emptied:
+        assert not (await cluster.json("aquifer trash list tiered"))["segments"]
+        await cluster.delete_records("tiered", 8)
+        await assert_restores(cluster, "tiered", range(6, 8))
+    else:
+        await cluster.json("aquifer trash restore tiered --as back")
+        await cluster.assert_serves("back", range(10))

@@ -7,6 +7,7 @@ import pytest
 from aquifer_core.errors import CorruptDataError, UnavailableError
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
@@ -217,6 +218,41 @@ async def test_what_kafka_deleted_while_its_tiering_was_off_is_final(
 
     assert await now.deleted() == (0, 60)
     assert [(each.start_offset, each.end_offset) for each in (await now.listed()).final] == final
+
+
+@pytest.mark.parametrize(
+    ("way", "is_erased"),
+    [
+        ("declare", True),
+        *(
+            pytest.param(*e, marks=pytest.mark.wide)
+            for e in [("declare", False), ("report", True), ("report", False)]
+        ),
+    ],
+)
+async def test_a_deletion_while_tiering_is_off_is_final_below_the_earlier_segments_too(
+    service, metadata_database, age, way, is_erased
+):
+    """Unless those are still in the trash. Then the records stay for as long as they do."""
+    now = service(DAY)
+    await metadata_database.execute(text("UPDATE cluster SET admission = 'admitted'"))
+    await now.report(0)
+    await brought_to(now.log, builders.remote_segment(now.where, 0, 99), GONE)
+    await now.kafka.report("c", 1, [], b"")
+    if way == "declare":
+        await move_deletion(now.log, now.where, MARKED)
+    await age(20 * HOUR)
+    if is_erased:
+        erasure = (
+            f"SELECT topic_id, '', topic, '', false, {DATABASE_NOW_MS} FROM remote_log_partition"
+        )
+        await metadata_database.execute(text(f"INSERT INTO trash_request {erasure}"))
+
+    await getattr(now, way)(60)
+
+    assert (await now.listed()).kept_start_offset == (60 if is_erased else 0)
+    await age(4 * HOUR)
+    assert await now.deleted() == (60, 60)
 
 
 @pytest.mark.wide

@@ -65,25 +65,34 @@ SELECT topic_id, partition FROM (SELECT topic_id, partition FROM remote_log_part
 WHERE {_IS_UNRECORDED} AND NOT {DELETION_SUSPENDED} LIMIT 500
 """)
 _OWN: Final = "(x.topic_id, x.partition) = (q.topic_id, q.partition)"
+# An erasure or a restore waits until the segments have arrived in the trash, and then takes them out of it.
+_IS_TAKEN: Final = "EXISTS (SELECT FROM trash_request r WHERE r.topic_id = q.topic_id AND r.updated_ms >= gone_ms) AS is_taken"
+# Partitions whose tiering is switched off. Their last tiered offsets stay until it is switched on again.
+_SWITCHED_OFF: Final = text(f"""
+SELECT q.*, gone.*, {_IS_TAKEN}, (SELECT coalesce(max(highest_offset) + 1, 0) FROM remote_log_epoch x WHERE {_OWN}) AS tiered_offset
+FROM (SELECT topic_id, partition FROM {_GIVEN} JOIN remote_log_partition USING (topic_id, partition) WHERE delete_state IS NOT NULL) q, LATERAL (
+  SELECT max(timestamp_ms) AS gone_ms FROM remote_log_segment_event x
+  WHERE {_OWN} AND segment_id IS NOT NULL AND NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN})) gone
+""")
 # The segments of an earlier time of tiering are in the trash on their own terms. A purge's events, in version 0, do not say where they ended.
 _UNTIERED: Final = f"""
-SELECT q.*, gone.*, (SELECT {DATABASE_NOW_MS} - number / 1000 FROM database_position WHERE writer = '{REBUILD_WRITER}') AS rebuilt_for_ms
+SELECT q.*, gone.*, {_IS_TAKEN}, (SELECT {DATABASE_NOW_MS} - number / 1000 FROM database_position WHERE writer = '{REBUILD_WRITER}') AS rebuilt_for_ms
 FROM ({{logs}}) q, LATERAL (
   SELECT coalesce(max((gone_segment ->> 'end_offset')::bigint) + 1, 0) AS tiered_offset, max(timestamp_ms) AS gone_ms
   FROM remote_log_segment_event x WHERE {_OWN} AND segment_id IS NOT NULL HAVING coalesce(min(version), 1) > 0) gone
-WHERE start_offset > tiered_offset
+WHERE start_offset > tiered_offset OR is_exact
 """
 # Switching tiering off has raised this bound to the end of the segments, so it is the log start only above them.
 _OF_NODES: Final = f"""
-SELECT topic_id, partition, start_offset FROM partition_bounds q WHERE topic_id = :topic_id AND (
+SELECT topic_id, partition, start_offset, false AS is_exact FROM partition_bounds q WHERE topic_id = :topic_id AND (
   NOT EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN}) OR EXISTS (SELECT FROM remote_log_segment_event x WHERE {_OWN} AND gone_segment IS NOT NULL))"""
 # An empty or outdated database lacks what Apache Kafka has copied.
 _IS_COMPLETE: Final = f"(SELECT admission = 'admitted' FROM cluster) AND NOT {DELETION_SUSPENDED}"
 _OF_REPORT: Final = f"""
-SELECT topic_id, partition, log_start_offset AS start_offset FROM {_GIVEN} JOIN kafka_partition USING (topic_id, partition)
+SELECT topic_id, partition, log_start_offset AS start_offset, true AS is_exact FROM {_GIVEN} JOIN kafka_partition USING (topic_id, partition)
 WHERE {_IS_COMPLETE} AND NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN})"""
 _OF_COPY: Final = f"""
-SELECT topic_id, partition, CAST(:offset AS bigint) AS start_offset FROM {_GIVEN} JOIN kafka_topic USING (topic_id)
+SELECT topic_id, partition, CAST(:offset AS bigint) AS start_offset, true AS is_exact FROM {_GIVEN} JOIN kafka_topic USING (topic_id)
 WHERE {_IS_COMPLETE} AND NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN} OFFSET 1)
   AND NOT EXISTS (SELECT FROM kafka_broker WHERE broker_id = :broker_id AND q.topic_id = ANY (topic_ids))"""
 
@@ -126,11 +135,18 @@ class Fates:
         await self._change(connection, before, moved)
 
     async def declare(self, starts: Sequence[DeclaredStart]) -> None:
-        """Records the deletions that brokers and managers are about to make."""
+        """Records the deletions that brokers and managers are about to make.
+
+        Those of a topic that has never been tiered are only in its bounds, until `tiering_begins`.
+        """
         offsets = {(to_uuid(each.topic_id), each.partition): each.offset for each in sorted(starts)}
+        found = await self._database.rows(_SWITCHED_OFF, _given(offsets))
+        switched_off = {(log.topic_id, log.partition): log for log in found}
 
         def declared(key: Key, row: Row[Any]) -> KeptStart:
             kept = self.current(row)
+            if key in switched_off and not row.is_tiered:
+                return self._after_untiered_rise(kept, row, switched_off[key], offsets[key])
             if not row.is_tiered or offsets[key] <= row.confirmed_offset:
                 return kept
             if not is_being_confirmed(row):
@@ -175,9 +191,7 @@ class Fates:
             is_rebuilt = log.rebuilt_for_ms is not None and log.rebuilt_for_ms < self.grace_ms(row)
             if is_rebuilt and (row.configs is None or row.steps is not None or log.tiered_offset):
                 return kept
-            kept = self._after_rise(kept, row, None, log.tiered_offset, log.gone_ms)
-            # Without a time, it counts only as far as the leader confirms it.
-            return kept.after_rise(None, log.start_offset, 0, 0)
+            return self._after_untiered_rise(kept, row, log, log.start_offset)
 
         await self._change(connection, logs, final)
 
@@ -225,6 +239,17 @@ class Fates:
         # A final deletion must not wait for the clock that is behind.
         now_ms = max(self._clock.now_ms(), row.now_ms) if grace_ms else self.earlier_ms(row)
         return kept.after_rise(before, after, at_ms or now_ms, grace_ms)
+
+    def _after_untiered_rise(
+        self, kept: KeptStart, row: Row[Any], earlier: Row[Any], after: int
+    ) -> KeptStart:
+        """Records a final deletion. The records that are also in segments of an `earlier` time of tiering keep those segments' time in the trash."""
+        if not earlier.is_taken:
+            kept = self._after_rise(
+                kept, row, None, min(after, earlier.tiered_offset), earlier.gone_ms
+            )
+        # Without a time, it counts only as far as the leader confirms it.
+        return kept.after_rise(None, after, 0, 0)
 
     async def _change(
         self,

@@ -64,9 +64,9 @@ INSERT INTO trash_request VALUES (:topic_id, :new_name, :topic, :request, :is_op
 ON CONFLICT (topic_id, new_name) DO UPDATE SET (topic, request, is_open, updated_ms, unserved_id)
   = (excluded.topic, excluded.request, excluded.is_open, excluded.updated_ms, excluded.unserved_id)
 """)
-# Only its row hides an unfinished topic from read replicas.
+# Only its row hides an unfinished topic from read replicas. `Fates` needs a row for as long as what it has taken would have been kept.
 _PRUNE: Final = text(f"""
-DELETE FROM trash_request WHERE NOT is_open AND updated_ms < {DATABASE_NOW_MS} - {trash.DEFAULT_GRACE_MS}
+DELETE FROM trash_request WHERE NOT is_open AND updated_ms < {DATABASE_NOW_MS} - greatest({trash.DEFAULT_GRACE_MS}, CAST(:grace_ms AS bigint))
   AND NOT EXISTS (SELECT FROM remote_log_segment WHERE topic_id = unserved_id)
 """)
 _ACCEPTED: Final = text(
@@ -120,7 +120,7 @@ class SqlTrashRequests:
                 restore.accepted.extend([gap async for gap in _not_owed(connection, request)])
             request.revision, request.is_due = earlier.revision, True
             await _save(connection, request)
-            await connection.execute(_PRUNE)
+            await connection.execute(_PRUNE, {"grace_ms": self._reservations.policy.grace_ms})
             return request
 
         request = await self._database.write_contended(work)
