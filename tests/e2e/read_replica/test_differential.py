@@ -299,6 +299,20 @@ async def test_it_starts_and_serves_while_every_broker_of_the_source_is_down(sou
     assert [each.value for each in records][: len(expected) - 1] == expected[1:]
 
 
+async def test_records_that_were_deleted_just_before_a_crash_go_once_there_is_a_leader(source):
+    """Kafka acknowledges DeleteRecords without calling a plugin, so the crash can come before the report."""
+    topic = await source.topic((2,))
+    await topic.write(8)
+    await topic.tier()
+    await topic.delete_records(5)
+    await asyncio.to_thread(source.suite.run, source.broker(2).kill())
+
+    await source.start(2)
+
+    await topic.copy.until_offset(EARLIEST, await topic.offset(EARLIEST))
+    assert await topic.copy.offset(EARLIEST) == 5
+
+
 @pytest.mark.parametrize("end", [9, 10])
 async def test_a_restore_that_ends_inside_transactions_knows_their_outcomes(source, end):
     topic = await source.topic()

@@ -51,6 +51,11 @@ final class FinalLogStarts {
         reported = led;
     }
 
+    /** Whether a partition of the last report has deleted records since. */
+    boolean hasRisen() {
+        return reported.entrySet().stream().anyMatch(each -> logStart(each.getKey().topicPartition()) > each.getValue().getLogStartOffset());
+    }
+
     /** The log starts that have risen since the last report, among the partitions that are no longer led. */
     List<FinalLogStart> measure(Map<TopicIdPartition, ReportedLog> stillLed) {
         List<FinalLogStart> starts = new ArrayList<>();

@@ -1,6 +1,8 @@
 package io.aquifer.kafka.metadata;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.FinalLogStart;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedLog;
@@ -33,5 +35,8 @@ class FinalLogStartsTest {
         assertEquals(List.of(), starts.measure(led));
         assertEquals(List.of(FinalLogStart.newBuilder().setTopicId(topicId.toString()).setLeaderEpoch(3).setLogStartOffset(10).build()),
                 starts.measure(Map.of()));
+        assertTrue(starts.hasRisen());
+        starts.reported(Map.of(new TopicIdPartition(topicId, 0, "orders"), log.toBuilder().setLogStartOffset(10).build()));
+        assertFalse(starts.hasRisen());
     }
 }
