@@ -164,7 +164,9 @@ async def _report_topics(suite):
         pb.ReportedTopic(topic_id=str(KafkaUuid.random()), name=f"many-{each}", replicas=replicas)
         for each in range(scaled(_TOPICS))
     ]
-    report = pb.KafkaBrokerReport(cluster_id="source", broker_id=1, topics=topics)
+    report = pb.KafkaBrokerReport(
+        cluster_id="source", broker_id=1, topics=topics, has_authorizer=False
+    )
     async with connect(suite.address("metadata")) as channel:
         stub, ids = KafkaClusterServiceStub(channel), [each.topic_id for each in topics]
         await stub.ClaimKafkaTopics(pb.ClaimKafkaTopicsRequest(cluster_id="source", topic_ids=ids))

@@ -268,7 +268,7 @@ def _sample(chance):
         ("linked", "alter_link", "promote_by_force"),
         ("linked", "rehearse_promotion", "unfence"),
         ("linked", "catch_up", "promote_on_word"),
-        ("linked", None, None, "promote"),
+        ("linked", "promote_without_proof", None, "promote"),
     ]
     rounds, cases = [(), (), ("stop_storage",)], [("linked", "promote_with_fence")]
     yield Plan(

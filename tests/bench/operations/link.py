@@ -217,7 +217,7 @@ async def _promotion_s(stack, partitions):
     await _until_idle(stack)
     await asyncio.to_thread(_write, move.source, topic, partitions, 10 * partitions)
     written_s = time.monotonic()
-    await move.run("promote")
+    await move.run("promote", "--clients-stopped")
     await asyncio.to_thread(_write, move.target, topic, partitions, partitions)
     elapsed_s = time.monotonic() - written_s
     await move.run("delete")

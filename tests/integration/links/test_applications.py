@@ -22,6 +22,7 @@ from fixtures.stack.linked_pair import AUTHORIZED
 pytestmark = pytest.mark.wide
 
 PROMOTE = "aquifer link promote old"
+ON_WORD = f"{PROMOTE} --clients-stopped"
 VERIFY = "aquifer link verify old"
 
 
@@ -71,7 +72,7 @@ async def test_a_topic_that_a_moved_client_needs_is_named_with_the_option_that_a
 
     [item] = await open_items(pair, "t")
     assert item["remedy"].startswith("promote them too")
-    assert {row["topic"] for row in (await target.json(PROMOTE))["topics"]} == {"t", other}
+    assert {row["topic"] for row in (await target.json(ON_WORD))["topics"]} == {"t", other}
 
 
 async def test_a_stricter_broker_setting_is_an_item_from_the_start(linked_pair):
@@ -88,7 +89,7 @@ async def test_a_stricter_broker_setting_is_an_item_from_the_start(linked_pair):
     texts = [item["text"] for item in link["checklist"] if item["kind"] == "settings"]
     assert texts == ["transaction.max.timeout.ms is 900000 here, and 3600000 at the source"]
     await pair.until_blocked("", "transaction.max.timeout.ms")
-    await pair.target.json(f"{PROMOTE} --accept settings --accept groups")
+    await pair.target.json(f"{ON_WORD} --accept settings --accept groups")
 
 
 async def test_a_default_for_remote_segments_does_not_shorten_a_topics_retention(linked_pair):
@@ -98,7 +99,7 @@ async def test_a_default_for_remote_segments_does_not_shorten_a_topics_retention
     await target.start_broker(1, AUTHORIZED | defaults)
     await copied(pair, retention_ms="-1")
 
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
 
     [topic] = (await target.snapshot()).topics
     assert [int(topic.configs[key]) for key in defaults] == [2**31 - 1, 2**63 - 1]
@@ -194,7 +195,7 @@ async def test_verify_fails_after_a_promotion_for_all_that_only_the_source_has(l
     for metadata in ("first", "last"):
         await in_thread(commit, pair.source.bootstrap, 1, metadata)
         await target.json(f"{PROMOTE} --dry-run")
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
     assert (await target.json(VERIFY))["not_compared"]
 
     await in_thread(commit, pair.bootstrap, 1, "first")

@@ -20,6 +20,7 @@ from fixtures.stack.linked_pair import AUTHORIZED
 pytestmark = pytest.mark.wide
 
 PROMOTE = "aquifer link promote old"
+ON_WORD = f"{PROMOTE} --clients-stopped"
 
 
 async def copied(pair, options="", **configs):
@@ -64,7 +65,7 @@ async def test_a_comma_in_the_pattern_leaves_no_group_behind_unnoticed(linked_pa
         await visitor.until("/links", "Before a promotion", "dunning, ledger", "--accept groups")
 
     await target.json("aquifer link alter old --groups dunning")
-    await target.json(f"{PROMOTE} --accept groups")
+    await target.json(f"{ON_WORD} --accept groups")
     offsets = WireProducer(pair.ours().port, "")
     assert [await offsets.offset(group, "t") for group in ("dunning", "ledger")] == [1, -1]
 
@@ -81,7 +82,7 @@ async def test_a_consumer_that_only_commits_holds_up_the_promotion(linked_pair, 
     await assert_open(pair, "members", "just committed")
 
     monkeypatch.setattr(groups, "QUIET_MS", 100)
-    await pair.target.json(PROMOTE)
+    await pair.target.json(ON_WORD)
     assert await WireProducer(pair.ours().port, "").offset("payer", "t") == 3
 
 
@@ -104,7 +105,7 @@ async def test_a_group_with_members_at_the_source_holds_up_the_promotion(
     finally:
         await in_thread(member.close)
 
-    await pair.target.json(PROMOTE)
+    await pair.target.json(ON_WORD)
 
 
 async def test_withheld_acls_are_listed_and_can_be_applied(linked_pair):
@@ -119,7 +120,7 @@ async def test_withheld_acls_are_listed_and_can_be_applied(linked_pair):
     [row] = (await target.run("aquifer link verify old --timeout 2s --json")).document["access"]
     assert (row["subject"], row["expected"]) == ("User:billing", False)
     await target.follow(item["remedy"])
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
 
     assert len((await target.json("aquifer acls list"))["acls"]) == 1
 
@@ -135,7 +136,7 @@ async def test_a_source_that_allows_everyone_holds_up_the_promotion(linked_pair,
     await copied(pair)
 
     await assert_open(pair, "everyone", text)
-    await pair.target.json(f"{PROMOTE} --accept everyone")
+    await pair.target.json(f"{ON_WORD} --accept everyone")
 
 
 @pytest.mark.parametrize("limit", [{"retention_ms": "86400000"}, {"retention_bytes": "1"}])
@@ -177,7 +178,7 @@ async def test_the_offsets_of_a_group_that_the_source_has_deleted_go(linked_pair
     found = (await target.run("aquifer link verify old --timeout 2s --json")).document
     assert [(row["group"], row["expected"]) for row in found["groups"]] == [("deleted", False)]
     await target.start()
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
     assert await have(-1, 2, 1)
 
 

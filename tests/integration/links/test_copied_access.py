@@ -68,7 +68,7 @@ async def test_clients_that_have_moved_keep_their_access(linked_pair):
     await until_granted(pair, ("g", "bob"))
     await pair.link("--topics t|u")
     await pair.until_copied(0)
-    await target.json("aquifer link promote old t")
+    await target.json("aquifer link promote old t --clients-stopped")
 
     await target.json("aquifer link delete first --yes")
     assert await grants(pair) == {("g", "bob")}

@@ -18,6 +18,7 @@ from grpc.aio import AioRpcError
 from kio.schema.errors import ErrorCode
 
 PROMOTE = "aquifer link promote old"
+ON_WORD = f"{PROMOTE} --clients-stopped"
 
 
 async def transactional(pair):
@@ -56,12 +57,14 @@ async def test_records_and_groups_move_with_their_offsets(linked_pair):
     assert (await target.topics()).keys() == {"t", "u"}
     await target.until_errors()
 
+    with pytest.raises(AquiferError, match="--clients-stopped"):
+        await target.json(PROMOTE)
     await producer.send("t", b"6")
     await producer.send("u", b"0")
     await pair.until_blocked("", "open transaction")
     await producer.end(commit=True)
     await pair.until_blocked("t", "share transactions")
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
 
     assert await target.produce("t", [b"8"]) == [8]
     assert await read_committed(pair.bootstrap, "t") == [b"0", b"1", b"4", b"6", b"8"]
@@ -75,6 +78,10 @@ async def test_records_and_groups_move_with_their_offsets(linked_pair):
     await target.follow(finding["remedy"])
     await target.until_errors()
     assert await target.produce("t", [b"9"]) == [9]
+
+    await pair.restart_target()
+    await pair.until_withheld()
+    await target.until_errors("records_withheld")
 
 
 @pytest.mark.wide
@@ -145,13 +152,13 @@ async def test_a_reset_at_the_source_moves_a_group_back_unless_it_has_read_here_
 
     for group in groups:
         await pair.theirs().commit(group, 1)
-    await pair.target.json(PROMOTE)
+    await pair.target.json(ON_WORD)
     await until_committed(1, 3)
 
     for group in ("reset", "later"):
         await pair.theirs().commit(group, 2)
     groups += ("later",)
-    await pair.target.json(PROMOTE)  # It has the manager look at the source.
+    await pair.target.json(ON_WORD)  # It has the manager look at the source.
     await until_committed(1, 3, -1)
 
 
@@ -178,7 +185,7 @@ async def test_the_retention_of_copied_offsets_starts_at_the_promotion(linked_pa
     await execute(f"UPDATE group_offset SET retained_from_ms = {now_ms - 600_000_000} RETURNING 1")
     await execute("DELETE FROM group_offset WHERE group_id = 'expired' RETURNING 1")
 
-    await pair.target.json(PROMOTE)
+    await pair.target.json(ON_WORD)
 
     assert await execute(
         f"""SELECT group_id, "offset" FROM group_offset WHERE commit_timestamp_ms >= {now_ms} ORDER BY 1"""
@@ -196,7 +203,7 @@ async def test_deleted_records_go_and_an_empty_log_ends_where_its_source_does(li
     await pair.until_copied(3)
     await pair.delete_records("t", 2)
     await pair.ours().until_offset(EARLIEST, 2)
-    await pair.target.json(PROMOTE)
+    await pair.target.json(ON_WORD)
 
     for name, values in (("t", [b"2", b"3"]), ("u", [b"3"])):
         assert await pair.target.produce(name, [b"3"]) == [3]
@@ -319,7 +326,7 @@ async def test_a_login_is_stored_only_sealed_and_needs_no_right_to_change_anythi
     await target.json("aquifer link alter old --rate 1MiB/s")
     with pytest.raises(AquiferError, match="--command-config"):
         await target.json(f"aquifer link alter old --source {pair.source.bootstrap}")
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
 
     usage = (await target.json("aquifer keys usage a", 1))["usage"]
     assert "link login" in {row["kind"] for row in usage}

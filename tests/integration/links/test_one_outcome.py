@@ -14,6 +14,7 @@ from kio.schema.errors import ErrorCode
 pytestmark = pytest.mark.wide
 
 PROMOTE = "aquifer link promote old"
+ON_WORD = f"{PROMOTE} --clients-stopped"
 
 
 async def copied(pair):
@@ -44,7 +45,7 @@ async def test_a_sealed_topic_is_reported_as_final_and_later_records_are_named(
         waits_s = iter((2, 4, 8))
 
         async def is_final():
-            done = await target.run(f"{PROMOTE} --wait {next(waits_s, 30)}s")
+            done = await target.run(f"{ON_WORD} --wait {next(waits_s, 30)}s")
             assert (done.code, "is final" in done.err, "not promoted" in done.err) == (
                 1,
                 True,
@@ -55,7 +56,7 @@ async def test_a_sealed_topic_is_reported_as_final_and_later_records_are_named(
         await eventually(is_final, 120)
         await pair.write(b"1", b"2")
 
-    done = await target.json(PROMOTE, 1)
+    done = await target.json(ON_WORD, 1)
     assert (done["outcome"], done["left_behind"]) == ("promoted", ["offsets 1-2 of t-0"])
     with pytest.raises(AquiferError, match="only the source has offsets 1-2 of t-0"):
         await target.json("aquifer link delete old")
@@ -66,7 +67,7 @@ async def test_a_sealed_topic_is_reported_as_final_and_later_records_are_named(
 async def test_a_link_is_deleted_only_after_a_look_at_its_source(linked_pair, away):
     pair, target = linked_pair, linked_pair.target
     await copied(pair)
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
     await (pair.source.stop(1) if away == "source" else target.stop("manager"))
 
     refused = await target.run("aquifer link delete old --timeout 5s")

@@ -128,7 +128,7 @@ async def test_an_outdated_copy_is_replaced_only_by_a_whole_one(linked_pair, obs
     await target.start(1)
 
     if obstacle == "none":
-        await pair.target.json("aquifer link promote old")
+        await pair.target.json("aquifer link promote old --clients-stopped")
         assert await read_committed(pair.bootstrap, "t") == [b"c"]
         assert await WireProducer(pair.ours().port, "").offset("billing", "t") == 1
     elif obstacle == "forced promotion":

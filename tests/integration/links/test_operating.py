@@ -94,7 +94,7 @@ async def promote_after_first_offset(pair):
     await producer.send_offset("new", "t", 1)
     await pair.until_blocked("--accept groups", "UNSTABLE_OFFSET_COMMIT")
     await producer.end(commit=True)
-    await pair.target.json("aquifer link promote old --accept groups")
+    await pair.target.json("aquifer link promote old --accept groups --clients-stopped")
     assert await WireProducer(pair.ours().port, "").offset("new", "t") == 1
 
 
@@ -116,7 +116,7 @@ async def test_every_missing_right_is_named_and_holds_up_the_promotion(linked_pa
     with pytest.raises(AquiferError, match=r"may not create ACLs.*nothing was promoted$"):
         await pair.target.json(f"aquifer link promote old --fence --command-config {file}")
     await until_causes(pair)
-    await pair.target.json("aquifer link promote old")
+    await pair.target.json("aquifer link promote old --clients-stopped")
     [topic] = (await pair.target.json("aquifer topics list"))["topics"]
     assert "link" not in topic
 

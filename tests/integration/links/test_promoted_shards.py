@@ -31,10 +31,10 @@ async def test_a_promotion_chooses_the_shards_and_a_rebuild_keeps_them(linked_pa
                 "INSERT INTO older_process (caller, release, seen_at)"
                 " VALUES ('a coordinator', '0.4.0', now() + interval '59 seconds')"
             )
-            await target.json("aquifer link promote old early")
+            await target.json("aquifer link promote old early --clients-stopped")
             assert len((await GrpcJournalStore(target.channel).describe()).shards) == 1
             connection.execute("DELETE FROM older_process")
-        await target.json("aquifer link promote old t")
+        await target.json("aquifer link promote old t --clients-stopped")
     assert await target.produce("t", [b"1"]) == [1]
 
     await target.stop(1, "manager", "coordinator", *FURTHER)

@@ -18,6 +18,7 @@ from kio.schema.errors import ErrorCode
 pytestmark = pytest.mark.wide
 
 PROMOTE = "aquifer link promote old"
+ON_WORD = f"{PROMOTE} --clients-stopped"
 
 
 async def test_a_record_that_arrives_during_the_last_checks_is_copied(linked_pair, monkeypatch):
@@ -33,7 +34,9 @@ async def test_a_record_that_arrives_during_the_last_checks_is_copied(linked_pai
     await pair.link()
     await pair.until_copied(0)
 
-    await pair.target.json(PROMOTE)
+    failed = await pair.target.json(ON_WORD, 1)
+    assert [item["kind"] for item in failed["checklist"]][:1] == ["producers"], failed
+    await pair.target.json(ON_WORD)
 
     assert await pair.target.produce("t", [b"new"]) == [1]
     assert await read_committed(pair.bootstrap, "t") == [b"late", b"new"]
@@ -58,7 +61,7 @@ async def test_a_group_with_members_here_gets_its_offsets_before_the_promotion(l
     finally:
         await in_thread(member.close)
 
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
 
     offsets = WireProducer(pair.ours().port, "")
     assert await offsets.offset("billing", "t") == 1
@@ -74,7 +77,7 @@ async def test_a_waiting_promotion_takes_all_its_topics_and_keeps_its_link(linke
     await target.json("aquifer link alter old --topics t")
     await target.stop("manager")
     async with target.session() as session:
-        request = pb.Promotion(id="both", topics=["t", "u"])
+        request = pb.Promotion(id="both", topics=["t", "u"], expects_no_writes=True)
         await session.metadata.promote_link(name="old", promotion=request)
         with pytest.raises(AquiferError, match="promotion"):
             await target.json("aquifer link delete old --yes")
@@ -114,7 +117,7 @@ async def test_a_producer_id_of_the_source_starts_anew_on_every_kind_of_broker(l
     await target.start_stateless()
     await pair.link()
     assert [values async for values in read_from_each_broker(4)] == [[b"0"]] * 2
-    await target.json(PROMOTE)
+    await target.json(ON_WORD)
 
     assert await write(pair.ours(), (b"4", True), (b"aborted", False)) == theirs
     assert [values async for values in read_from_each_broker(8)] == [[b"0", b"4"]] * 2

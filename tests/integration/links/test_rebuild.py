@@ -21,7 +21,7 @@ async def test_an_empty_log_keeps_its_offset_through_a_rebuild_after_its_promoti
     await pair.delete_records("t", 2)
     await pair.link()
     await pair.until_copied(2)
-    await target.json("aquifer link promote old")
+    await target.json("aquifer link promote old --clients-stopped")
 
     await rebuild(target)
 

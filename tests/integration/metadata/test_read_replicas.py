@@ -10,6 +10,7 @@ from aquifer.metadata.v1 import database_service_pb2 as database_pb
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import AllocateBrokerIdRequest
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
@@ -18,8 +19,9 @@ from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
     ReplicaSourceServiceStub,
 )
 from aquifer_client import GrpcRemoteLogMetadataManager
+from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
-from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE
+from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, STATELESS_FEATURE
 from aquifer_core.errors import (
     ErrorReason,
     InvalidConfigurationError,
@@ -31,8 +33,9 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
+from aquifer_rpc.convert.read_replica import source_topic_from_pb
 from contract.remote_log_metadata.steps import brought_to
-from fixtures.metadata.cluster_calls import create, register, snapshot
+from fixtures.metadata.cluster_calls import create, fence, register, snapshot
 from fixtures.polling import eventually
 
 OLD, NEW = (str(KafkaUuid.random()) for _ in range(2))
@@ -56,7 +59,17 @@ async def listed(channel, cluster_id=""):
 
 
 async def report(
-    channel, cluster_id, broker_id, topic_id, *, stopped=False, end=0, rested_ms=0, final=(), **log
+    channel,
+    cluster_id,
+    broker_id,
+    topic_id,
+    *,
+    has_authorizer=None,
+    stopped=False,
+    end=0,
+    rested_ms=0,
+    final=(),
+    **log,
 ):
     claim = kafka_pb.ClaimKafkaTopicsRequest(cluster_id=cluster_id, topic_ids=[topic_id])
     await call_unary(KafkaClusterServiceStub(channel).ClaimKafkaTopics, claim)
@@ -65,7 +78,11 @@ async def report(
     )
     topic = kafka_pb.ReportedTopic(topic_id=topic_id, name="orders", replicas=[replica])
     sent = kafka_pb.KafkaBrokerReport(
-        cluster_id=cluster_id, broker_id=broker_id, stopped=stopped, topics=[topic]
+        cluster_id=cluster_id,
+        broker_id=broker_id,
+        stopped=stopped,
+        topics=[topic],
+        has_authorizer=has_authorizer,
     )
     request = kafka_pb.ReportKafkaBrokerRequest(
         report=sent, rested_ms=rested_ms, final_log_starts=final
@@ -97,10 +114,38 @@ async def test_auto_means_the_only_cluster(metadata_channel):
     assert await listed(metadata_channel, "two") == [(NEW, 3)]
 
 
+async def protections(channel, cluster_id=""):
+    request = pb.ListSourceTopicsRequest(cluster_id=cluster_id)
+    pages = call_stream(ReplicaSourceServiceStub(channel).ListSourceTopics, request, deadline_s=60)
+    return [source_topic_from_pb(e).is_protected async for page in pages for e in page.topics]
+
+
 async def test_a_topic_that_was_created_again_replaces_that_of_a_stopped_broker(metadata_channel):
     await report(metadata_channel, "one", 1, OLD, stopped=True)
-    await report(metadata_channel, "one", 2, NEW)
+    assert await protections(metadata_channel) == [None]
+    await report(metadata_channel, "one", 2, NEW, has_authorizer=False)
     assert await listed(metadata_channel) == [(NEW, 3)]
+    assert await protections(metadata_channel) == [False]
+    await report(metadata_channel, "one", 1, OLD, stopped=True, has_authorizer=True)
+    assert await protections(metadata_channel) == [True]
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("enforces", [False, True])
+async def test_stateless_brokers_that_have_stopped_still_count(
+    metadata_channel, metadata_dsn, cluster, enforces
+):
+    features = ["replication", COORDINATED_FEATURE, STATELESS_FEATURE]
+    broker_id = (await cluster.AllocateBrokerId(AllocateBrokerIdRequest())).broker_id
+    await register(cluster, broker_id, features=features + [ENFORCED_ACLS_FEATURE] * enforces)
+    async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
+        await connection.execute(
+            """INSERT INTO topic (topic_id, name, collision_name, configs)
+                 VALUES (gen_random_uuid(), 'orders', 'orders', '{"remote.storage.enable": "true"}')"""
+        )
+    await fence(cluster, broker_id)
+    assert not (await snapshot(cluster)).snapshot.brokers
+    assert await protections(metadata_channel) == [enforces]
 
 
 async def test_a_former_leader_does_not_bring_deleted_records_back(metadata_channel):

@@ -2,7 +2,7 @@
 
 import json
 
-from aquifer_core.config._linked import LINKED
+from aquifer_core.config._linked import LINKED, is_being_copied
 
 from simulation import checks
 from simulation.model import excuses, statements
@@ -33,7 +33,17 @@ async def _promote(life, *options):
 
 @operation("linked", needs_link=True)
 async def promote(life):
-    return await _promote(life)
+    return await _promote(life, "--clients-stopped")
+
+
+@operation("linked", needs_link=True, is_interrupted=False)
+async def promote_without_proof(life):
+    """A script that has neither a fence nor the operator's word promotes nothing."""
+    was_linked = life.is_linked and life.log.is_live and is_being_copied(life.log.configs)
+    outcome = await life.command("link", "promote", life.name)
+    if was_linked:
+        life.claim(lambda: outcome.code != 0 and is_being_copied(life.log.configs), str(outcome))
+    return "--clients-stopped" in outcome.text
 
 
 async def _write_last_records(life):

@@ -116,6 +116,7 @@ class Reporter:
             cluster_id=self._calls.cluster_id,
             broker_id=broker.id,
             reads_only_own_segments=True,
+            has_authorizer=False,
             pending_deletions=len(broker.deletions),
             kafka_version=_RELEASE,
             shield_problems=dict.fromkeys(_SHIELDS, ""),

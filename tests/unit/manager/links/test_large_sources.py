@@ -93,6 +93,7 @@ def context(monkeypatch):
         clock=ManualClock(),
         service=Row(CopyAccess=None, CopyGroupOffsets=None, ListCopiedOffsets=None),
         enforces_acls=False,
+        guards_protected=False,
         broker_bytes=0,
     )
     return made
@@ -150,17 +151,17 @@ async def test_without_an_open_transaction_no_missing_offset_is_asked_for(contex
 async def test_acls_fit_their_messages_and_one_change_sends_one_of_them(context):
     source, access = LargeSource(), of_access.Access(context)
     source.principals = [f"User:{number:01000}" for number in range(5_000)]
-    await access.copy(source, bool, anyway=False)
+    await access.copy(source, bool, (), anyway=False)
     assert sum(len(request.acls) for request in context.sent) == 5_000
     assert max(request.ByteSize() for request in context.sent) < 2 << 20
 
     context.sent = []
     source.principals.pop()
     await context.clock.sleep(5)
-    await access.copy(source, bool, anyway=False)
+    await access.copy(source, bool, (), anyway=False)
     assert source.acl_listings == 1
     await context.clock.sleep(30)
-    await access.copy(source, bool, anyway=False)
+    await access.copy(source, bool, (), anyway=False)
     assert len(context.sent) == 1
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final
 
+from aquifer_core.cluster_metadata._protection import withheld_findings
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.health.findings import Finding, FindingCode, errors_first
 from aquifer_rpc.audit_evidence import default_findings
@@ -183,6 +184,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
             *replicas.hidden_replica_findings(snapshot),
             *audit_hidden(snapshot).findings,
             *default_findings(snapshot.defaults, snapshot.topics),
+            *withheld_findings(snapshot.brokers, snapshot.topics),
             *(await _conversions(session, snapshot) if is_trusted else ()),
             *(await _links(session) if is_trusted and health.has_nodes else ()),
             *health.audit.findings,

@@ -31,7 +31,11 @@ _TOO_LARGE: Final[ErrorKind] = (InvalidRequestError, None, "raise the topic's ma
 _LOGIN: Final[ErrorKind] = (UnauthenticatedError, None, "check the login in --command-config")
 _RETRIABLE: Final[ErrorKind] = (UnavailableError, None, "see `aquifer status`")
 _KINDS: Final[Mapping[int, ErrorKind]] = {
-    KafkaError.TOPIC_AUTHORIZATION_FAILED: _DENIED,
+    KafkaError.TOPIC_AUTHORIZATION_FAILED: (
+        PermissionDeniedError,
+        None,
+        f"{_DENIED[2]}, or if the brokers have no authorizer, see `aquifer status`",
+    ),
     KafkaError.GROUP_AUTHORIZATION_FAILED: _DENIED,
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: _DENIED,
     KafkaError.UNKNOWN_MEMBER_ID: _ACTIVE,
@@ -47,7 +51,7 @@ _KINDS: Final[Mapping[int, ErrorKind]] = {
     KafkaError.POLICY_VIOLATION: (
         InvalidRequestError,
         None,
-        "the topic is read-only; if a link copies it (`aquifer link status`), write to the source, or run `aquifer link promote LINK`",
+        "the topic is read-only; if a link copies it (`aquifer link status`), write to the source, or run `aquifer link promote LINK --fence`",
     ),
     KafkaError.INVALID_RECORD: (InvalidRequestError, None, "a compacted topic needs keys"),
     KafkaError.INVALID_GROUP_ID: (InvalidRequestError, None, "use a shorter, non-empty group id"),

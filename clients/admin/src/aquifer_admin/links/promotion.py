@@ -30,7 +30,9 @@ PATIENCE_S: Final = 60.0
 """Without `--wait`, a promotion gives up once the lag has not fallen for this long."""
 _SETTLING_S: Final = 8.0
 """A dry run waits this long for the source to be quiet, because its clients may just have stopped."""
-_NEEDS_OPERATOR: Final = frozenset((*ACCEPTABLE, Check.PRODUCERS)) - {Check.MEMBERS}
+_NEEDS_OPERATOR: Final = frozenset((*ACCEPTABLE, Check.PRODUCERS, Check.PROTECTION)) - {
+    Check.MEMBERS
+}
 
 _State = pb.PromoteLinkResponse
 

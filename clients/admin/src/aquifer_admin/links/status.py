@@ -3,16 +3,17 @@
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_client._kafka.brokers import address_text
+from aquifer_core.cluster_metadata._protection import withheld_findings
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.convert.health import finding_from_pb
 
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 from aquifer_admin.services.peer import if_supported, is_unsupported
 
 POLL_S: Final = 0.2
@@ -177,6 +178,20 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
         fenced=list(found.fenced),
         not_checked=list(report.not_checked),
     )
+
+
+def withheld_of(snapshot: Snapshot, names: Iterable[str]) -> list[Finding]:
+    """The findings for those of the named topics that brokers withhold."""
+    wanted = set(names)
+    return withheld_findings(
+        snapshot.brokers, (one for one in snapshot.topics if one.name in wanted)
+    )
+
+
+def with_withheld(link: LinkStatus, snapshot: Snapshot) -> LinkStatus:
+    """Adds the findings for the link's topics that brokers withhold. `aquifer status` has them for all topics together."""
+    names = {row.topic for row in link.topics if row.state != "refused"}
+    return replace(link, findings=[*withheld_of(snapshot, names), *link.findings])
 
 
 def is_checked(found: pb.ListLinksResponse) -> bool:

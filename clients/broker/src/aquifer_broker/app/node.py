@@ -55,6 +55,7 @@ from aquifer_broker.config.settings import missing_setting
 from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation
+from aquifer_broker.handlers.authorization.protection import guard_of
 from aquifer_broker.handlers.registry import build_handlers
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.dirs.scratch import scratch_dirs
@@ -456,6 +457,7 @@ class BrokerNode:
                 DECLARED_STARTS_FEATURE,
                 topology.DECLARED_FACTOR_FEATURE,
                 LINK_FEATURE,
+                guard_of(self.config).value,
                 HIDDEN_TOPICS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(

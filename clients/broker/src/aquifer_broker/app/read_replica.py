@@ -5,12 +5,14 @@ from dataclasses import dataclass
 from functools import partial
 
 from aquifer_client import RemoteRoleConfig
+from aquifer_core.cluster_metadata._protection import withheld_findings
 from aquifer_core.errors import (
     AquiferError,
     InvalidConfigurationError,
     PermissionDeniedError,
     UnauthenticatedError,
 )
+from aquifer_core.health.findings import Finding
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
@@ -128,7 +130,12 @@ async def start_read_replica(
         metadata=metadata,
         storage=storage,
     )
-    health = ReadHealth(probe.run, partitions.losses, partial(store_outage, name, channels))
+
+    def lasting() -> list[Finding]:
+        withheld = withheld_findings(base.view.live_brokers(), base.view.topics.values())
+        return [*withheld, *partitions.losses()]
+
+    health = ReadHealth(probe.run, lasting, partial(store_outage, name, channels))
     await enter(health.loop)
     logs.read_findings = health.findings
     server = await enter(BrokerLogServer(config, BrokerLogServicer(logs), base.is_ready))

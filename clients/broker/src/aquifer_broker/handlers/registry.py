@@ -13,6 +13,7 @@ from aquifer_broker.handlers.admin.records import DeleteRecordsHandler, OffsetFo
 from aquifer_broker.handlers.admin.scram_credentials import ScramCredentialHandlers
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation
 from aquifer_broker.handlers.authorization.guard import authorized
+from aquifer_broker.handlers.authorization.protection import protecting
 from aquifer_broker.handlers.fetch.backoff import FetchBackoff
 from aquifer_broker.handlers.fetch.forwarding import LeaderForwarding
 from aquifer_broker.handlers.fetch.handler import FetchHandler
@@ -80,7 +81,7 @@ def _handlers(
     quotas = ClientQuotaHandlers(services.quotas)
     return {
         ApiKey.PRODUCE: ProduceHandler(services),
-        ApiKey.FETCH: FetchHandler(services, sessions),
+        ApiKey.FETCH: protecting(services, FetchHandler(services, sessions)),
         ApiKey.LIST_OFFSETS: LeaderForwarding(services, ListOffsetsHandler(services)),
         ApiKey.METADATA: metadata.MetadataHandler(services, creation),
         ApiKey.OFFSET_COMMIT: offsets.OffsetCommitHandler(services),
@@ -133,7 +134,7 @@ def _handlers(
         ApiKey.DESCRIBE_TOPIC_PARTITIONS: metadata.DescribeTopicPartitionsHandler(services),
         ApiKey.SHARE_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.SHARE),
         ApiKey.SHARE_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.SHARE),
-        ApiKey.SHARE_FETCH: shares.fetch,
+        ApiKey.SHARE_FETCH: protecting(services, shares.fetch),
         ApiKey.SHARE_ACKNOWLEDGE: shares.acknowledge,
         ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: share_offsets.describe,
         ApiKey.ALTER_SHARE_GROUP_OFFSETS: share_offsets.alter,

@@ -30,7 +30,7 @@ class ReadHealth:
         losses: Callable[[], Iterable[Finding]],
         outage: Callable[[], Awaitable[Finding | None]] | None = None,
     ) -> None:
-        """`losses` returns the lost segments that loads and consumers have met. `outage` is a quick check whose finding counts at once."""
+        """`losses` returns the withheld topics, and the lost segments that loads and consumers have met. `outage` is a quick check whose finding counts at once."""
         self._outage = outage
         self._probe = probe
         self._losses = losses

@@ -8,6 +8,7 @@ import structlog
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
 from aquifer_core.cluster_metadata.read_replica import SourceTopic, SourceTopics
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config._protection import is_news, protection_of
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -25,7 +26,7 @@ _VIEW_WAIT_S: Final = 10.0
 
 
 class SourceTopicsFollower:
-    """Creates, grows and removes topics to match the source's. The owner enters both loops.
+    """Creates, grows, protects and removes topics to match the source's. The owner enters both loops.
 
     Only the broker that registered last acts, so that a rolling change of the pattern takes effect once.
     """
@@ -91,6 +92,7 @@ class SourceTopicsFollower:
             for topic in wanted.values()
             if (known := view.topic_by_id(topic.topic_id)) is None
             or len(known.partitions) < topic.partitions
+            or is_news(protection_of(known.configs), topic.is_protected)
         ]
         if not (removed or grown):
             return False

@@ -140,7 +140,7 @@ async def _move(stack: Stack, cluster: KafkaCluster, produced: Outcome) -> bool:
     where = ("--metadata", stack.address("metadata"), "--storage", stack.address("storage"))
     for arguments in (
         ("create", "kafka", "--source", cluster.bootstrap, "--topics", TOPIC),
-        ("promote", "kafka", "--wait", f"{_PROMOTION_S:.0f}s"),
+        ("promote", "kafka", "--clients-stopped", "--wait", f"{_PROMOTION_S:.0f}s"),
         ("status", "kafka"),
         ("delete", "kafka"),
     ):

@@ -17,7 +17,7 @@ from aquifer_core.cluster_metadata.access import (
     ResourceType,
 )
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.text._patterns import compile_pattern
+from aquifer_core.text._patterns import alternatives, compile_pattern
 from aquifer_core.text.escaping import shell_arguments, shortened
 
 LINK_FEATURE: Final = "linked-topics"
@@ -52,6 +52,14 @@ CLIENT_SETTINGS: Final = (
 )
 """The settings of a broker that can refuse a client or drop its state, and are no default of a topic config. Brokers register them."""
 
+RESERVED_PREFIX: Final = "__"
+"""Products keep their own topics under it, such as Amazon MSK its canary, whose writes never stop."""
+
+UNPROVEN: Final = (
+    "nothing shows that the producers have stopped, so a promotion could leave records behind; add --fence to have the source"
+    " refuse them, or stop them and add --clients-stopped, or add --force to give up their later records"
+)
+
 OTHER_WAY: Final = (
     "a source that a link cannot read moves with MirrorMaker 2 (docs/install/moving-from-kafka.md)"
 )
@@ -68,6 +76,7 @@ class Check(StrEnum):
     RECORDS = "records"
     PRODUCERS = "producers"
     TRANSACTIONS = "transactions"
+    PROTECTION = "protection"
     TOPICS = "topics"
     GROUPS = "groups"
     MEMBERS = "members"
@@ -78,8 +87,8 @@ class Check(StrEnum):
     RETENTION = "retention"
 
 
-ACCEPTABLE: Final = tuple(Check)[4:]
-"""The kinds that `--accept` takes. Only `--force` passes the others, because they can leave records behind."""
+ACCEPTABLE: Final = tuple(Check)[5:]
+"""The kinds that `--accept` takes. Only `--force` passes the others, because they can leave records behind or unreadable."""
 
 
 class LinkPatterns:
@@ -91,6 +100,8 @@ class LinkPatterns:
 
     def __init__(self, topics: str, excluded: str = "", groups: str = "") -> None:
         self._topics = _compiled("--topics", topics)
+        starts = (part.start for part in alternatives(topics))
+        self._reserved = tuple(start for start in starts if start.startswith(RESERVED_PREFIX))
         self._excluded = _compiled("--exclude", excluded) if excluded else None
         self._groups = _compiled("--groups", groups) if groups else None
         for option, pattern in (("--topics", topics), ("--exclude", excluded)):
@@ -101,6 +112,17 @@ class LinkPatterns:
 
     def has_topic(self, name: str) -> bool:
         """Whether the link copies a topic of this name."""
+        return self._matches(name) and not self.passes_over(name)
+
+    def passes_over(self, name: str) -> bool:
+        """Whether a matching topic is left out because it begins with `__`, and no alternative of the pattern does."""
+        return (
+            name.startswith(RESERVED_PREFIX)
+            and self._matches(name)
+            and not name.startswith(self._reserved)
+        )
+
+    def _matches(self, name: str) -> bool:
         return bool(self._topics.fullmatch(name)) and not self.excludes(name)
 
     def excludes(self, name: str) -> bool:

@@ -14,12 +14,13 @@ READ_REPLICA_HEADER: Final = "aquifer-read-replica"
 
 
 class SourceTopic(NamedTuple):
-    """A tiered topic of the source. `leader_epoch` is the highest in its segments."""
+    """A tiered topic of the source. `leader_epoch` is the highest in its segments, and `is_protected` is None if the source cannot say."""
 
     topic_id: KafkaUuid
     name: str
     partitions: int
     leader_epoch: int = 0
+    is_protected: bool | None = None
 
 
 class SourceTopics(NamedTuple):

@@ -31,7 +31,7 @@ class Linked(NamedTuple):
         """Says why the topic cannot be changed, and what to do."""
         return (
             f"topic {topic!r} is a read-only copy that link {self.link!r} keeps; change it at the source,"
-            f" or first run `aquifer link promote {shell_arguments(self.link, topic)}`"
+            f" or first stop its clients there and run `aquifer link promote {shell_arguments(self.link, topic, options='--clients-stopped')}`"
         )
 
 

@@ -14,6 +14,7 @@ from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.config._linked import LINKED, link_of
+from aquifer_core.config._protection import PROTECTED
 from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import (
@@ -63,7 +64,7 @@ _UNUSED: Final = {key: f"aquifer.unused.{key}" for key in DISKLESS_VALUES}
 
 INTERNAL_KEYS: Final = frozenset(
     {
-        *(CONVERSION, DISKLESS_USED, LINKED, READ_REPLICA_OF, REPLICATION_FACTOR),
+        *(CONVERSION, DISKLESS_USED, LINKED, PROTECTED, READ_REPLICA_OF, REPLICATION_FACTOR),
         *_MARKERS.values(),
         *_IMPLIED_MARKERS.values(),
         _IMPLIED_CONVERSION,
@@ -86,7 +87,7 @@ def configs_to_store(
         given: The keys that the change names.
 
     Raises:
-        InvalidConfigurationError: The change sets a link or an invalid replication factor, or leaves a conversion without a mode.
+        InvalidConfigurationError: The change sets a link, a source's protection or an invalid replication factor, or leaves a conversion without a mode.
     """
     configs = _with_mode_deferred(configs, before, given)
     for key, marker in _IMPLIED_MARKERS.items():
@@ -99,6 +100,7 @@ def configs_to_store(
     _set_unused_aside(configs, before or {}, given)
     _keep_factor(configs, before or {})
     _keep_link(configs, before or {})
+    _keep_protection(configs, before or {})
     stored = {**configs, **implied_configs(configs, before)}
     for key, marker in _MARKERS.items():
         is_declared = key in configs and (
@@ -241,6 +243,14 @@ def _keep_link(configs: dict[str, str], before: Mapping[str, str]) -> None:
         raise refusal(LINKED, configs[LINKED], "the cluster manages this config; remove it")
     if link_of(before):
         configs[LINKED] = before[LINKED]
+
+
+def _keep_protection(configs: dict[str, str], before: Mapping[str, str]) -> None:
+    """Keeps what the topic's source has said of its protection through every request."""
+    if configs.get(PROTECTED) not in (None, before.get(PROTECTED)):
+        raise refusal(PROTECTED, configs[PROTECTED], "the cluster manages this config; remove it")
+    if PROTECTED in before:
+        configs[PROTECTED] = before[PROTECTED]
 
 
 def _has_factor(stored: Mapping[str, str]) -> bool:

@@ -68,6 +68,7 @@ class FindingCode(StrEnum):
     RETENTION_STUCK = "retention_stuck", "warning", "A record of a tiered topic is dated over an hour in the future, and retention by time stops at it."
     REWRITE_STUCK = "rewrite_stuck", "warning", "Merging or compaction fails, or has been blocked for an hour, so erased values stay in the bucket."
     WAL_FILES_KEPT = "wal_files_kept", "warning", "WAL files are kept longer than usual."
+    WAL_FILES_LATE = "wal_files_late", "warning", "WAL files from before a rebuild have arrived after it. They are kept, because their records may be in no log."
     WAL_FILES_UNDELETABLE = "wal_files_undeletable", "warning", "The store refuses to delete some WAL files or mirror objects."
     MOVE_BLOCKED = "move_blocked", "warning", "A reassignment cannot finish."
     CONVERSION_STUCK = "conversion_stuck", "warning", "The conversion of a topic to a coordinated one makes no progress."
@@ -91,6 +92,7 @@ class FindingCode(StrEnum):
     LINK_TOO_LATE = "link_too_late", "warning", "Records have expired at a link's source in the last day before they were copied."
     LINK_RESTARTED = "link_restarted", "warning", "A link had missed a tombstone, and has begun its copy of a compacted topic again. Raise the link's rate, or the topic's `delete.retention.ms` at the source."
     SOURCE_FENCED = "source_fenced", "error", "An interrupted promotion may have left writes denied at the source."
+    RECORDS_WITHHELD = "records_withheld", "error", "A broker without an authorizer serves no record of a topic that ACLs protect at the source of its link or read replica."
     SOURCE_WRITTEN = "source_written", "error", "The source has records that a promoted topic lacks."
     # fmt: on
 

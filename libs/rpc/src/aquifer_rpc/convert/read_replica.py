@@ -13,7 +13,10 @@ def source_topic_to_pb(topic: SourceTopic) -> pb.SourceTopic:
 
 def source_topic_from_pb(message: pb.SourceTopic) -> SourceTopic:
     topic_id = uuid_from_pb(message.topic_id, "topic_id")
-    return SourceTopic(topic_id, message.name, message.partitions, message.leader_epoch)
+    is_protected = message.is_protected if message.HasField("is_protected") else None
+    return SourceTopic(
+        topic_id, message.name, message.partitions, message.leader_epoch, is_protected
+    )
 
 
 def source_range_to_pb(source_range: SourceRange) -> pb.SourceRange:

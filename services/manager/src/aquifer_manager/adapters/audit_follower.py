@@ -16,6 +16,7 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
     WatchClusterMetadataResponse,
 )
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.cluster_metadata._protection import withheld_findings
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.errors import UnavailableError
 from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, KnownBounds
@@ -169,6 +170,7 @@ class AuditFollower:
             copy.due.update(topic_ids)
         copy.stale_stored.clear()
         findings[:0] = default_findings(copy.defaults, list(copy.topics.values()))
+        findings[:0] = withheld_findings(copy.brokers.values(), copy.topics.values())
         return await self._compare(findings)
 
     async def _compare(self, findings: list[Finding]) -> Survey:

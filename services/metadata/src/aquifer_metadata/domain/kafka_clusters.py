@@ -69,6 +69,7 @@ class KafkaClusters(Protocol):
         final_starts: Sequence[FinalLogStart] = (),
         rested_ms: int = 0,
         previous_revision: int = 0,
+        has_authorizer: bool | None = None,
     ) -> int:
         """Replaces a broker's report. It keeps `led` and `final_starts`, unless another cluster or a later leader has the partition.
 

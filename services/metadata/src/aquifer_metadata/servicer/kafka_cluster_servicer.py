@@ -64,6 +64,7 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
             final_starts=final_starts,
             rested_ms=_rest_ms(request.rested_ms),
             previous_revision=request.previous_revision,
+            has_authorizer=report.has_authorizer if report.HasField("has_authorizer") else None,
         )
         return pb.ReportKafkaBrokerResponse(revision=revision)
 

@@ -12,7 +12,15 @@ from rich.console import RenderableType
 
 from aquifer_admin.commands.link import shared
 from aquifer_admin.links.definition import LinkOptions, alter_link, create_link
-from aquifer_admin.links.status import LinkStatus, is_checked, link_status, read_link, read_links
+from aquifer_admin.links.status import (
+    LinkStatus,
+    is_checked,
+    link_status,
+    read_link,
+    read_links,
+    with_withheld,
+    withheld_of,
+)
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
@@ -24,7 +32,7 @@ PatternOption = Annotated[
     typer.Option(
         "--topics",
         metavar="PATTERN",
-        help="A regular expression (RE2) for whole topic names; repeatable. A new link takes all topics by default.",
+        help="A regular expression (RE2) for whole topic names; repeatable. A new link takes all topics by default, except those that begin with __.",
     ),
 ]
 ExcludeOption = Annotated[
@@ -93,7 +101,7 @@ async def create(
 ) -> Report:
     """Start copying topics with their offsets, configs, group offsets, ACLs and quotas. The copies are read-only until they are promoted.
 
-    The link only reads the source. Its login is stored encrypted.
+    The link only reads the source. Its login is stored encrypted. Brokers without an authorizer serve no topic that the source protects with ACLs.
     """
     await session.metadata.snapshot()  # refuses a read replica
     options = LinkOptions(
@@ -114,6 +122,9 @@ async def create(
         if found.HasField("report")
         else ["No manager has reported on the link yet. If that lasts, see `aquifer status`."]
     )
+    # The copying works, and can go on while the brokers get an authorizer.
+    withheld = withheld_of(await session.metadata.snapshot(), (one.name for one in found.topics))
+    notices += (f"The link was created, but {finding.text}." for finding in withheld)
     return with_notices(_report([link_status(found)]), notices)
 
 
@@ -162,10 +173,13 @@ async def status(
     ] = None,
 ) -> Report:
     """Show how far each topic has got, what is not copied, and what stands in the way of a promotion; exit code 1 if a finding is an error."""
-    await session.metadata.snapshot()  # refuses a read replica
-    if name is None:
-        return _report(await read_links(session.metadata))
-    return _report([link_status(await read_link(session.metadata, name))])
+    snapshot = await session.metadata.snapshot()  # refuses a read replica
+    links = (
+        await read_links(session.metadata)
+        if name is None
+        else [link_status(await read_link(session.metadata, name))]
+    )
+    return _report([with_withheld(link, snapshot) for link in links])
 
 
 def _either(patterns: Sequence[str] | None) -> str | None:

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.cluster_metadata._links import ACCEPTABLE, named
+from aquifer_core.cluster_metadata._links import ACCEPTABLE, UNPROVEN, named
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError, PreconditionError
 
 from aquifer_admin.commands.link import shared
@@ -16,7 +16,7 @@ from aquifer_admin.links.definition import read_or_revive
 from aquifer_admin.links.fences import lift_all, unfenced
 from aquifer_admin.links.promotion import Promoter, Result, chosen_topics
 from aquifer_admin.links.source import connect_source, source_settings
-from aquifer_admin.links.status import LinkStatus, link_status, read_link
+from aquifer_admin.links.status import LinkStatus, link_status, read_link, withheld_of
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
@@ -27,7 +27,6 @@ from aquifer_admin.terminal.units import seconds
 _SAY_WAITING_S: Final = 5.0
 _FORCE: Final = "Records that have not arrived are never copied. Promote anyway?"
 _INTERRUPTED: Final = 130
-_UNPROVEN: Final = "Only three quiet seconds suggest that the producers had stopped. Use --fence, or stop the clients first and add --clients-stopped."
 _UNREAD: Final = "The source could not be read afterwards, so it is unknown whether it has later records; see `aquifer link status`."
 
 
@@ -113,22 +112,14 @@ async def promote_topics(
 ) -> Report:
     """Make topics writable here, once nothing on the checklist is open. That cannot be undone, so a terminal is asked.
 
-    The topics are promoted together or not at all. Exit code 1 says what stood in the way, or that the promotion is final and what it lacks.
+    A script needs --fence, --clients-stopped or --force. The topics are promoted together or not at all. Exit code 1 says what stood in the way, or that the promotion is final and what it lacks.
     """
     accepted = shared.words(accept or ())
-    for is_wrong, text in (
-        (
-            (source or command_config) and not fence,
-            "--source and --command-config are only for --fence",
-        ),
-        (set(accepted) - set(ACCEPTABLE), f"--accept takes {', '.join(ACCEPTABLE)}"),
-        (
-            dry_run and force,
-            "a forced promotion waits for nothing; omit --force to see what it would override",
-        ),
-    ):
-        if is_wrong:
-            raise typer.BadParameter(text)
+    _check_options(
+        accepted,
+        has_unused_login=bool(source or command_config) and not fence,
+        is_forced_dry_run=dry_run and force,
+    )
     metadata, timeout_s = session.metadata, session.options.timeout_s
     if force and not yes and not is_interactive():
         confirm(_FORCE)
@@ -139,6 +130,10 @@ async def promote_topics(
     before = link_status(found)
     names = chosen_topics(before, topics or ())
     report = found.report
+    has_copies = any(row.state == "copying" for row in before.topics if row.topic in names)
+    will_ask = is_interactive() and not yes
+    if has_copies and not (fence or clients_stopped or force or dry_run or will_ask):
+        raise InvalidRequestError(UNPROVEN)
     is_current = (
         report.watches_writers if fence or clients_stopped else report.has_checklist or force
     )
@@ -165,7 +160,6 @@ async def promote_topics(
             await unfenced(fenced, names)
         if dry_run:
             return await _outcome(session, before, names, await promoter.dry_run(), is_dry_run=True)
-        has_copies = any(row.state == "copying" for row in before.topics if row.topic in names)
         if force and not yes:
             confirm(
                 _FORCE,
@@ -174,7 +168,7 @@ async def promote_topics(
                     *([shared.checklist_table(before.checklist)] if before.checklist else ()),
                 ),
             )
-        elif has_copies and is_interactive() and not yes:
+        elif has_copies and will_ask:
             if (ready := await promoter.await_readiness(will_fence=fence)).blockers:
                 return await _outcome(session, before, names, ready)
             now = link_status(await read_link(metadata, name))
@@ -190,12 +184,7 @@ async def promote_topics(
             clients_stopped = True
         with cancelling_on_signals():
             result = await promoter.promote(force=force, source=fenced, has_word=clients_stopped)
-    is_unproven = (
-        has_copies and result.outcome != "unchanged" and not (force or fence or clients_stopped)
-    )
-    return with_notices(
-        await _outcome(session, before, names, result), [_UNPROVEN] if is_unproven else []
-    )
+    return await _outcome(session, before, names, result, is_of_all=not topics)
 
 
 @command(shared.app, "unfence")
@@ -268,6 +257,21 @@ async def delete(
     return with_notices(report, [f"{text}." for text in notices])
 
 
+def _check_options(
+    accepted: Sequence[str], *, has_unused_login: bool, is_forced_dry_run: bool
+) -> None:
+    for is_wrong, text in (
+        (has_unused_login, "--source and --command-config are only for --fence"),
+        (set(accepted) - set(ACCEPTABLE), f"--accept takes {', '.join(ACCEPTABLE)}"),
+        (
+            is_forced_dry_run,
+            "a forced promotion waits for nothing; omit --force to see what it would override",
+        ),
+    ):
+        if is_wrong:
+            raise typer.BadParameter(text)
+
+
 async def _outcome(
     session: Session,
     before: LinkStatus,
@@ -275,11 +279,16 @@ async def _outcome(
     result: Result,
     *,
     is_dry_run: bool = False,
+    is_of_all: bool = False,
 ) -> Report:
-    """Reports how a promotion has ended. That is known, so a later failure must not hide it."""
-    after, wanted, notices = before, set(names), []
+    """Reports how a promotion has ended. That is known, so a later failure must not hide it.
+
+    `is_of_all` says that the operator has asked for all topics of the link.
+    """
+    after, wanted, notices, withheld = before, set(names), [], []
     try:
         after = link_status(await read_link(session.metadata, before.name))
+        withheld = withheld_of(await session.metadata.snapshot(), names)
         if not after.source and all(row.state == "promoted" for row in after.topics):
             await session.metadata.delete_link(name=before.name)
     except AquiferError as error:
@@ -314,9 +323,16 @@ async def _outcome(
         f"the promotion is final, but only the source has {what}; stop their producer, and copy those records yourself"
         for what in result.left_behind or ()
     )
+    unpromoted = {row.topic for row in after.topics if row.state in ("copying", "refused")}
+    later = sorted(unpromoted - wanted) if is_of_all and is_final else []
+    errors += (
+        f"the promotion is final, but {text}; they take no writes here, so stop their clients and repeat the command"
+        for text in named("it lacks the topics that the link has found meanwhile", later)
+    )
+    errors += (f"the promotion is final, but {finding.text}" for finding in withheld if is_final)
     if result.outcome == "promoted" and result.left_behind is None:
         notices.append(_UNREAD)
-    body = [shared.topics_table(after, names), *shared.omissions(after)]
+    body = [shared.topics_table(after, [*names, *later]), *shared.omissions(after)]
     if is_dry_run and result.checklist is not None:
         body.append(shared.checklist_table(result.checklist))
     report = Report(
@@ -325,6 +341,7 @@ async def _outcome(
             "link": before.name,
             "outcome": outcome,
             "topics": [asdict(row) for row in after.topics if row.topic in wanted],
+            "later_topics": later,
             "blockers": list(result.blockers),
             "checklist": None if result.checklist is None else list(map(asdict, result.checklist)),
             "left_behind": None if result.left_behind is None else list(result.left_behind),

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import typer
 from aquifer_core.cluster_metadata._links import ACLS, GROUPS, QUOTAS, Check, LinkPatterns, named
-from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.errors import AquiferError, PreconditionError, UnavailableError
 
 from aquifer_admin.commands.link import shared
 from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Results, connect
@@ -26,6 +26,7 @@ from aquifer_admin.links.status import (
     link_status,
     read_copied_offsets,
     read_link,
+    withheld_of,
 )
 from aquifer_admin.links.verification import PURGED, Comparison, compare_topics, list_ends
 from aquifer_admin.output.values import counted
@@ -102,6 +103,9 @@ async def verify(
     link, status = found.link, link_status(found)
     names = chosen_topics(status, topics or ())
     settings = source_settings(link, source, command_config)
+    snapshot = await session.metadata.snapshot()
+    if withheld := withheld_of(snapshot, names):
+        raise PreconditionError(f"nothing can be compared: {withheld[0].text}")
     copying = {row.topic for row in status.topics if row.state == "copying"}
     groups = GroupComparison(names, LinkPatterns(link.topics, groups=link.groups).has_group)
     async with AsyncExitStack() as stack:
@@ -114,7 +118,7 @@ async def verify(
         except AquiferError as error:
             options = "for this cluster, use --target and --target-command-config"
             raise extended(error, options) from error
-        if ours.cluster_id != (await session.metadata.snapshot()).cluster_id:
+        if ours.cluster_id != snapshot.cluster_id:
             raise typer.BadParameter(
                 "it leads to another cluster than --metadata", param_hint="--target"
             )

@@ -32,6 +32,11 @@ SUITE_DEFINITIONS: Final = (
         ".*",
         "A read replica serves the topics whose whole name matches this regex.",
     ),
+    boolean(
+        "aquifer.allow.unprotected.copies",
+        False,
+        "Accepts that the topics of a link or read replica lose the protection of their source's ACLs. Otherwise only an authorizer with an ACL lets a client read them.",
+    ),
     string(
         "aquifer.broker.log.service.listener",
         "127.0.0.1:0",

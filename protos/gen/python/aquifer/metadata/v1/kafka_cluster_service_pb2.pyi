@@ -88,6 +88,7 @@ class KafkaBrokerReport(_message.Message):
     UNREACHABLE_FIELD_NUMBER: _builtins.int
     ZONE_FIELD_NUMBER: _builtins.int
     REACHED_LIMITS_FIELD_NUMBER: _builtins.int
+    HAS_AUTHORIZER_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Kafka's cluster id."""
     broker_id: _builtins.int
@@ -108,6 +109,8 @@ class KafkaBrokerReport(_message.Message):
     """The broker's release as it logs it, or `unknown`. Empty from a plugin before 0.5.0, which does not shield it from Kafka's faults."""
     zone: _builtins.str
     """The zone whose storage replicas the plugin prefers. It is empty without one, and in release 0.6.0 or earlier."""
+    has_authorizer: _builtins.bool
+    """The broker has an `authorizer.class.name`. Unset if the plugin cannot read that, and by release 0.7.0 or earlier."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedTopic]:
         """The tiered topics of which it has a replica."""
@@ -141,12 +144,15 @@ class KafkaBrokerReport(_message.Message):
         unreachable: _abc.Iterable[_health_pb2.UnreachablePeer] | None = ...,
         zone: _builtins.str = ...,
         reached_limits: _abc.Iterable[_builtins.str] | None = ...,
+        has_authorizer: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_has_authorizer", b"_has_authorizer", "has_authorizer", b"has_authorizer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reached_limits", b"reached_limits", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_authorizer", b"_has_authorizer", "broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "has_authorizer", b"has_authorizer", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reached_limits", b"reached_limits", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__has_authorizer: _TypeAlias = _typing.Literal["has_authorizer"]  # noqa: Y015
+    _WhichOneofArgType__has_authorizer: _TypeAlias = _typing.Literal["_has_authorizer", b"_has_authorizer"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__has_authorizer) -> _WhichOneofReturnType__has_authorizer | None: ...
 
 Global___KafkaBrokerReport: _TypeAlias = KafkaBrokerReport  # noqa: Y015
 

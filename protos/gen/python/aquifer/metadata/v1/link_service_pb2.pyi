@@ -252,6 +252,7 @@ class LinkedTopic(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     SEALED_FIELD_NUMBER: _builtins.int
     LINK_FIELD_NUMBER: _builtins.int
+    IS_PROTECTED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name."""
     topic_id: _builtins.str
@@ -264,6 +265,8 @@ class LinkedTopic(_message.Message):
     """It waits for `OpenLinkedTopics`."""
     link: _builtins.str
     """The name of its link."""
+    is_protected: _builtins.bool
+    """ACLs protect it at the source. Unset until that is known."""
     def __init__(
         self,
         *,
@@ -273,12 +276,15 @@ class LinkedTopic(_message.Message):
         partitions: _builtins.int = ...,
         sealed: _builtins.bool = ...,
         link: _builtins.str = ...,
+        is_protected: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_protected", b"_is_protected", "is_protected", b"is_protected"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["link", b"link", "name", b"name", "partitions", b"partitions", "sealed", b"sealed", "source_topic_id", b"source_topic_id", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_protected", b"_is_protected", "is_protected", b"is_protected", "link", b"link", "name", b"name", "partitions", b"partitions", "sealed", b"sealed", "source_topic_id", b"source_topic_id", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__is_protected: _TypeAlias = _typing.Literal["is_protected"]  # noqa: Y015
+    _WhichOneofArgType__is_protected: _TypeAlias = _typing.Literal["_is_protected", b"_is_protected"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_protected) -> _WhichOneofReturnType__is_protected | None: ...
 
 Global___LinkedTopic: _TypeAlias = LinkedTopic  # noqa: Y015
 
@@ -391,7 +397,7 @@ class ChecklistItem(_message.Message):
     REMEDY_FIELD_NUMBER: _builtins.int
     IS_PASSING_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """`link`, `records`, `producers`, `transactions`, `groups`, `members`, `topics`, `acls`, `everyone`, `configs`, `settings` or `retention`."""
+    """`link`, `records`, `producers`, `transactions`, `protection`, `groups`, `members`, `topics`, `acls`, `everyone`, `configs`, `settings` or `retention`."""
     text: _builtins.str
     """What was found."""
     remedy: _builtins.str
@@ -1089,12 +1095,16 @@ class SyncLinkResponse(_message.Message):
     SEALED_PROPERTIES_FIELD_NUMBER: _builtins.int
     ENFORCES_ACLS_FIELD_NUMBER: _builtins.int
     FENCED_FIELD_NUMBER: _builtins.int
+    WITHHOLDING_BROKERS_FIELD_NUMBER: _builtins.int
+    GUARDS_PROTECTED_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """The version of the cluster metadata. `link`, `sealed_properties` and the topics are set only if it differs from the request's."""
     sealed_properties: _builtins.bytes
     """As in `PutLinkRequest`."""
     enforces_acls: _builtins.bool
     """A broker of this cluster denies what no ACL allows. It is set along with `link`."""
+    guards_protected: _builtins.bool
+    """A live broker serves a protected topic only if an ACL allows that. It is set along with `link`."""
     @_builtins.property
     def link(self) -> Global___Link:
         """The definition."""
@@ -1119,6 +1129,10 @@ class SyncLinkResponse(_message.Message):
     def fenced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """As in `StoredLink`. It is set along with `link`."""
 
+    @_builtins.property
+    def withholding_brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The live brokers that serve no record of a protected topic. It is set along with `link`."""
+
     def __init__(
         self,
         *,
@@ -1131,10 +1145,12 @@ class SyncLinkResponse(_message.Message):
         sealed_properties: _builtins.bytes = ...,
         enforces_acls: _builtins.bool = ...,
         fenced: _abc.Iterable[_builtins.str] | None = ...,
+        withholding_brokers: _abc.Iterable[_builtins.int] | None = ...,
+        guards_protected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["link", b"link", "promotion", b"promotion", "report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["enforces_acls", b"enforces_acls", "fenced", b"fenced", "link", b"link", "promoted", b"promoted", "promotion", b"promotion", "report", b"report", "sealed_properties", b"sealed_properties", "topics", b"topics", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["enforces_acls", b"enforces_acls", "fenced", b"fenced", "guards_protected", b"guards_protected", "link", b"link", "promoted", b"promoted", "promotion", b"promotion", "report", b"report", "sealed_properties", b"sealed_properties", "topics", b"topics", "version", b"version", "withholding_brokers", b"withholding_brokers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1214,8 +1230,29 @@ class FollowTopicsRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class IsProtectedEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bool
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     RUN_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
+    IS_PROTECTED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def run(self) -> Global___LinkRun:
         """The link and its manager."""
@@ -1224,15 +1261,20 @@ class FollowTopicsRequest(_message.Message):
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___FollowedTopic]:
         """The topics."""
 
+    @_builtins.property
+    def is_protected(self) -> _containers.ScalarMap[_builtins.str, _builtins.bool]:
+        """By name, whether ACLs protect a topic at the source, for new topics and for existing copies. A copy never loses its protection."""
+
     def __init__(
         self,
         *,
         run: Global___LinkRun | None = ...,
         topics: _abc.Iterable[Global___FollowedTopic] | None = ...,
+        is_protected: _abc.Mapping[_builtins.str, _builtins.bool] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["run", b"run", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_protected", b"is_protected", "run", b"run", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

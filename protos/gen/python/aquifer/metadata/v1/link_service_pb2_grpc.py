@@ -172,7 +172,7 @@ class LinkServiceServicer:
         """Asks for a promotion, and says what it waits for. The request lapses unless it is repeated within 10 seconds.
 
         Errors:
-        * `INVALID_ARGUMENT`: a topic is not of this link.
+        * `INVALID_ARGUMENT`: a topic is not of this link, or would be sealed with neither `expects_no_writes` nor `force`.
         * `ABORTED` (CONCURRENT_UPDATE): another promotion is requested.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -216,7 +216,7 @@ class LinkServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def FollowTopics(self, request, context):
-        """Creates linked topics, or gives them the source's partitions and configs. Idempotent.
+        """Creates linked topics, or gives them the source's partitions, configs and protection. Idempotent.
 
         Errors:
         * `INVALID_ARGUMENT`: an id is malformed.

@@ -63,7 +63,7 @@ class LinkServiceStub:
     """Asks for a promotion, and says what it waits for. The request lapses unless it is repeated within 10 seconds.
 
     Errors:
-    * `INVALID_ARGUMENT`: a topic is not of this link.
+    * `INVALID_ARGUMENT`: a topic is not of this link, or would be sealed with neither `expects_no_writes` nor `force`.
     * `ABORTED` (CONCURRENT_UPDATE): another promotion is requested.
     """
     RecordFences: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.RecordFencesRequest, _link_service_pb2.RecordFencesResponse]
@@ -87,7 +87,7 @@ class LinkServiceStub:
     Errors: those of the service.
     """
     FollowTopics: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.FollowTopicsRequest, _link_service_pb2.FollowTopicsResponse]
-    """Creates linked topics, or gives them the source's partitions and configs. Idempotent.
+    """Creates linked topics, or gives them the source's partitions, configs and protection. Idempotent.
 
     Errors:
     * `INVALID_ARGUMENT`: an id is malformed.
@@ -177,7 +177,7 @@ class LinkServiceAsyncStub(LinkServiceStub):
     """Asks for a promotion, and says what it waits for. The request lapses unless it is repeated within 10 seconds.
 
     Errors:
-    * `INVALID_ARGUMENT`: a topic is not of this link.
+    * `INVALID_ARGUMENT`: a topic is not of this link, or would be sealed with neither `expects_no_writes` nor `force`.
     * `ABORTED` (CONCURRENT_UPDATE): another promotion is requested.
     """
     RecordFences: _aio.UnaryUnaryMultiCallable[_link_service_pb2.RecordFencesRequest, _link_service_pb2.RecordFencesResponse]  # type: ignore[assignment]
@@ -201,7 +201,7 @@ class LinkServiceAsyncStub(LinkServiceStub):
     Errors: those of the service.
     """
     FollowTopics: _aio.UnaryUnaryMultiCallable[_link_service_pb2.FollowTopicsRequest, _link_service_pb2.FollowTopicsResponse]  # type: ignore[assignment]
-    """Creates linked topics, or gives them the source's partitions and configs. Idempotent.
+    """Creates linked topics, or gives them the source's partitions, configs and protection. Idempotent.
 
     Errors:
     * `INVALID_ARGUMENT`: an id is malformed.
@@ -312,7 +312,7 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
         """Asks for a promotion, and says what it waits for. The request lapses unless it is repeated within 10 seconds.
 
         Errors:
-        * `INVALID_ARGUMENT`: a topic is not of this link.
+        * `INVALID_ARGUMENT`: a topic is not of this link, or would be sealed with neither `expects_no_writes` nor `force`.
         * `ABORTED` (CONCURRENT_UPDATE): another promotion is requested.
         """
 
@@ -366,7 +366,7 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _link_service_pb2.FollowTopicsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_link_service_pb2.FollowTopicsResponse, _abc.Awaitable[_link_service_pb2.FollowTopicsResponse]]:
-        """Creates linked topics, or gives them the source's partitions and configs. Idempotent.
+        """Creates linked topics, or gives them the source's partitions, configs and protection. Idempotent.
 
         Errors:
         * `INVALID_ARGUMENT`: an id is malformed.

@@ -29,6 +29,7 @@ class SourceTopic(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    IS_PROTECTED_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     name: _builtins.str
@@ -37,6 +38,8 @@ class SourceTopic(_message.Message):
     """Number of partitions."""
     leader_epoch: _builtins.int
     """The highest leader epoch in its segments."""
+    is_protected: _builtins.bool
+    """The source has ACLs that may keep a client from reading it. Unset if its brokers have not said, and by release 0.7.0."""
     def __init__(
         self,
         *,
@@ -44,12 +47,15 @@ class SourceTopic(_message.Message):
         name: _builtins.str = ...,
         partitions: _builtins.int = ...,
         leader_epoch: _builtins.int = ...,
+        is_protected: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_protected", b"_is_protected", "is_protected", b"is_protected"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_protected", b"_is_protected", "is_protected", b"is_protected", "leader_epoch", b"leader_epoch", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__is_protected: _TypeAlias = _typing.Literal["is_protected"]  # noqa: Y015
+    _WhichOneofArgType__is_protected: _TypeAlias = _typing.Literal["_is_protected", b"_is_protected"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_protected) -> _WhichOneofReturnType__is_protected | None: ...
 
 Global___SourceTopic: _TypeAlias = SourceTopic  # noqa: Y015
 
@@ -480,7 +486,7 @@ class AlterReplicaTopicsRequest(_message.Message):
 
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___SourceTopic]:
-        """Topics to add or extend."""
+        """Topics to add, to extend or to protect."""
 
     @_builtins.property
     def floors(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochFloor]:

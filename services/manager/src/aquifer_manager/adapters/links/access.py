@@ -18,10 +18,11 @@ from aquifer_manager.adapters.links.denied import may_allow_everyone
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import Source, refusal
 from aquifer_manager.domain.links.checklist import Item, open_source, unread_acls, withheld_acls
+from aquifer_manager.domain.links.protection import readable_by_all
 
 _ACL_BYTES_PER_REQUEST: Final = 1 << 20
 _ACCESS_S: Final = 60.0
-_ACL_S: Final = 0.005
+ACL_S: Final = 0.005
 """The pause between two readings of the ACLs and quotas grows by this for each of them."""
 _SECURITY_DISABLED: Final = 54
 _ANY: Final = 1
@@ -48,22 +49,32 @@ class Access:
         self._allows_everyone: bool | None = None
         self._withheld: dict[tuple[bool, int], pb.CopyAccessResponse] = {}
 
-    async def copy(self, source: Source, is_linked: Callable[[str], bool], *, anyway: bool) -> None:
-        """Stores the ACLs and quotas if they have changed, or `anyway`."""
+    async def copy(
+        self,
+        source: Source,
+        is_linked: Callable[[str], bool],
+        protected: Collection[str],
+        *,
+        anyway: bool,
+    ) -> None:
+        """Stores the ACLs and quotas if they have changed, or `anyway`. `protected` are the copies that need an ACL here."""
         context, notes, missing = self._context, list[str](), list[str]()
         if not anyway and context.clock.monotonic_s() < self._due_s:
             return
         items, quotas = list[Item](), pb.CopyAccessRequest(run=context.run)
-        requests = [quotas]
+        requests, denies = [quotas], context.enforces_acls
         if ACLS not in context.link.skipped:
             try:
-                acls = await _list_acls(source)
+                acls = await list_acls(source)
                 chosen = await asyncio.to_thread(_chosen, acls or (), is_linked, notes)
                 requests, self._listed = (
                     requests + _acl_requests(context.run, chosen),
                     len(acls or ()),
                 )
-                items += await self._openness(source, acls, anew=anyway)
+                if context.guards_protected and not denies:
+                    readable = await asyncio.to_thread(readable_by_all, acls or (), protected)
+                    denies = None in readable.values()
+                items += await self._openness(source, acls, anew=anyway) if denies else ()
             except PermissionDeniedError as error:
                 missing.append(f"ACLs: {error.message}, or use --skip acls")
             except InvalidRequestError as error:
@@ -87,8 +98,8 @@ class Access:
         count = sum(part.withheld_acl_count for part in withheld)
         items += withheld_acls(context.run.name, first[:_NAMED_ACLS], count)
         self.notes, self.missing_rights = notes, missing
-        self.items = items if context.enforces_acls else []
-        self._due_s = context.clock.monotonic_s() + (self._listed + len(quotas.quotas)) * _ACL_S
+        self.items = items if denies else []
+        self._due_s = context.clock.monotonic_s() + (self._listed + len(quotas.quotas)) * ACL_S
 
     async def _store(
         self, requests: list[pb.CopyAccessRequest], *, anyway: bool
@@ -118,7 +129,7 @@ class Access:
         """The item for a source whose clients need no ACL. The source logs the refusals of that check, so it is made rarely."""
         if acls is None:
             return [open_source("has no authorizer")]
-        if self._context.enforces_acls and (anew or self._allows_everyone is None):
+        if anew or self._allows_everyone is None:
             self._allows_everyone = await may_allow_everyone(source, acls)
         cause = "may allow everyone where it has no ACL (allow.everyone.if.no.acl.found)"
         return [open_source(cause)] if self._allows_everyone else []
@@ -141,7 +152,7 @@ def _acl_requests(run: pb.LinkRun, acls: Collection[Acl]) -> list[pb.CopyAccessR
     ]
 
 
-async def _list_acls(source: Source) -> list[Acl] | None:
+async def list_acls(source: Source) -> list[Acl] | None:
     """Lists all ACLs; None if the source has no authorizer."""
     response = await source.ask(
         None,

@@ -7,8 +7,9 @@ from typing import Final
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.bounds.services import LINK_TOPICS
-from aquifer_core.cluster_metadata._links import OTHER_WAY, named
+from aquifer_core.cluster_metadata._links import OTHER_WAY, RESERVED_PREFIX, named
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
+from aquifer_core.config._protection import is_news
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.text.escaping import shortened
@@ -16,6 +17,7 @@ from aquifer_rpc.client.calls import call_unary
 
 from aquifer_manager.adapters.links.failure import Failure
 from aquifer_manager.adapters.links.parts import LinkContext
+from aquifer_manager.adapters.links.protection import Protection
 from aquifer_manager.adapters.links.source import Source, SourceLog, SourceTopic
 from aquifer_manager.adapters.links.topic import TopicCopy
 from aquifer_manager.domain.links.checklist import left_behind
@@ -53,6 +55,7 @@ class Topics:
         self.source_partitions = 0
         self.has_news = False
         self._context = context
+        self._protection = Protection(context)
         self._earlier: dict[str, pb.TopicProgress] = {}
         self._watched: dict[str, pb.TopicProgress] = {}
         self._followed: dict[str, pb.FollowedTopic] = {}
@@ -85,6 +88,7 @@ class Topics:
                 known = TopicCopy(self._context, topic, self._earlier.pop(topic.topic_id, None))
                 known.restarts += restarts
             known.grow(topic.partitions)
+            known.is_protected = topic.is_protected if topic.HasField("is_protected") else None
             self.copying[topic.name] = known
             self._refused.pop(topic.name, None)
         for name, gone in before.items():
@@ -167,7 +171,10 @@ class Topics:
             if not (is_forced and copy.name in hurried)
             and self._may_recopy(copy, is_hurried=copy.name in hurried)
         }
-        await self._follow(source, copies, new, outdated, with_configs=with_configs)
+        is_protected = await self._protect(
+            source, copies, new, anyway=bool(hurried) and with_configs
+        )
+        await self._follow(source, copies, new, outdated, is_protected, with_configs=with_configs)
         if lists_all:
             pause_s = sum(len(topic.partitions) for topic in found.values()) * _LISTING_S
             self._listing_due_s, self._listed_for = now_s + pause_s, patterns
@@ -208,7 +215,17 @@ class Topics:
         unknown = {
             key for copy in self.copying.values() if copy.configs for key in copy.configs.unknown
         }
-        return named("topic configs that this cluster lacks", unknown)
+        reserved = [
+            name
+            for name in self.at_source
+            if self._context.patterns.passes_over(name) and not self.is_linked(name)
+        ]
+        return [
+            *named("topic configs that this cluster lacks", unknown),
+            *named(
+                f"topics that begin with {RESERVED_PREFIX}, unless --topics names them", reserved
+            ),
+        ]
 
     def _new(self, found: Mapping[str, SourceTopic], *, retry: bool) -> list[SourceTopic]:
         """Chooses the topics to create. One that was refused is tried again only with `retry`."""
@@ -221,12 +238,36 @@ class Topics:
             self._refuse(new[room].name, LINK_TOPICS.refusal(LINK_TOPICS.most + len(new) - room))
         return [topic for topic in new[:room] if retry or topic.name not in self._refused]
 
+    async def _protect(
+        self,
+        source: Source,
+        copies: Collection[TopicCopy],
+        new: Collection[SourceTopic],
+        *,
+        anyway: bool,
+    ) -> dict[str, bool]:
+        """Records the protection that copies have gained, before more of their records are fetched. Returns that of the new topics too."""
+        unsettled = [copy for copy in copies if not copy.is_protected]
+        found = await self._protection.read(
+            source,
+            [copy.name for copy in unsettled] + [topic.name for topic in new],
+            anyway=anyway or bool(new) or any(copy.is_protected is None for copy in unsettled),
+        )
+        if news := [copy for copy in unsettled if is_news(copy.is_protected, found.get(copy.name))]:
+            said = {copy.name: found[copy.name] for copy in news}
+            request = pb.FollowTopicsRequest(run=self._context.run, is_protected=said)
+            await call_unary(self._context.service.FollowTopics, request)
+            for copy in news:
+                copy.is_protected = said[copy.name]
+        return found
+
     async def _follow(
         self,
         source: Source,
         copies: Collection[TopicCopy],
         new: Collection[SourceTopic],
         outdated: Collection[str],
+        is_protected: Mapping[str, bool],
         *,
         with_configs: bool,
     ) -> None:
@@ -253,19 +294,22 @@ class Topics:
                     followed.outdated_topic_id = copy.topic_id
                 if followed != self._followed.get(copy.name):
                     wanted.append(followed)
-        await self._send_all(wanted)
+        await self._send_all(wanted, is_protected)
 
-    async def _send_all(self, wanted: list[pb.FollowedTopic]) -> None:
+    async def _send_all(
+        self, wanted: list[pb.FollowedTopic], is_protected: Mapping[str, bool]
+    ) -> None:
         while wanted:
             count = partitions = 0
             while count < len(wanted) and partitions < _PARTITIONS_PER_REQUEST:
                 partitions += 20 + wanted[count].partitions
                 count += 1
-            await self._send(wanted[:count])
+            await self._send(wanted[:count], is_protected)
             del wanted[:count]
 
-    async def _send(self, topics: list[pb.FollowedTopic]) -> None:
-        request = pb.FollowTopicsRequest(run=self._context.run, topics=topics)
+    async def _send(self, topics: list[pb.FollowedTopic], is_protected: Mapping[str, bool]) -> None:
+        said = {one.name: is_protected[one.name] for one in topics if one.name in is_protected}
+        request = pb.FollowTopicsRequest(run=self._context.run, topics=topics, is_protected=said)
         problems = (await call_unary(self._context.service.FollowTopics, request)).problems
         for topic in topics:
             if topic.name in problems:

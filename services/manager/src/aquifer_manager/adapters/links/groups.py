@@ -39,8 +39,8 @@ _OFFSETS_PER_REQUEST: Final = 500
 _OTHER_GROUPS: Final = 1_000
 """How many of the groups without an offset in a linked topic are read each time, in turns."""
 _LISTING_S: Final = 120.0
-_STREAMS_METADATA: Final = re.compile(r"A[Qg/][A-Za-z0-9+/]{10,}=*")
-"""Kafka Streams commits a version and a time beside each offset, in Base64."""
+_STREAMS_METADATA: Final = re.compile(r"A[Qfgv][A-Za-z0-9+/]{10,}=*")
+"""Kafka Streams commits a version and a time beside each offset, in Base64. The version is 1 or 2, and an unknown time is -1."""
 
 
 class GroupOffsets:

@@ -38,7 +38,12 @@ from aquifer_manager.adapters.links.promotion import Promotion, item_to_pb, item
 from aquifer_manager.adapters.links.settings import Settings
 from aquifer_manager.adapters.links.source import Login, Source
 from aquifer_manager.adapters.links.topic import TopicCopy
-from aquifer_manager.domain.links.checklist import Item, shortlist, unknown_configs
+from aquifer_manager.domain.links.checklist import (
+    Item,
+    shortlist,
+    unknown_configs,
+    withheld_records,
+)
 from aquifer_manager.domain.links.pacing import automatic_delay_ms
 
 logger = structlog.get_logger(__name__)
@@ -145,6 +150,8 @@ class LinkRunner:
                 context.quota.set_rate(state.link.max_bytes_per_second or None)
                 self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
             context.enforces_acls, self._fenced = state.enforces_acls, set(state.fenced)
+            context.guards_protected = state.guards_protected
+            context.withholding_brokers = list(state.withholding_brokers)
             self._stored_fences &= self._fenced
             before = {copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()}
             self._topics.adopt(state)
@@ -248,7 +255,9 @@ class LinkRunner:
             )
         if topics.copying:
             self._access_problem = await _failure(
-                self._access.copy(source, topics.is_linked, anyway=everything)
+                self._access.copy(
+                    source, topics.is_linked, _protected(topics.copying.values()), anyway=everything
+                )
             )
             self._checks_problem = await _failure(self._check(source, is_last=is_last))
         entries = self._groups.count + 10 * len(topics.copying)
@@ -290,6 +299,7 @@ class LinkRunner:
             *self._groups.items(chosen),
             *self._applications.items(chosen.keys()),
             *self._settings.items(chosen, self._groups.types(chosen)),
+            *withheld_records(self._context.withholding_brokers, _protected(copies)),
             *self._access.items,
             *unknown_configs({copy.name: copy.configs.unknown for copy in copies if copy.configs}),
             *self._expiring.items(copies),
@@ -399,6 +409,10 @@ class LinkRunner:
             promotion_id=self._promotion.request.id if self._promotion else "",
             blockers=[shortened(blocker, 6000) for blocker in blockers[:_MAX_BLOCKERS]],
         )
+
+
+def _protected(copies: Collection[TopicCopy]) -> list[str]:
+    return [copy.name for copy in copies if copy.is_protected]
 
 
 async def _failure(work: Awaitable[None]) -> str:

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_client._kafka.probes import samples
 from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.bounds.services import LINK_TOPICS
 from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS, GROUPS, named
@@ -18,6 +19,7 @@ from aquifer_manager.domain.links.settings import SOURCE_KEYS, stricter_settings
 
 _CONFIGURABLE: Final = ("consumer", "share")
 """The types of group that have configs, and that this cluster serves."""
+_PROTOCOLS: Final = "group.coordinator.rebalance.protocols"
 
 
 class Settings:
@@ -65,13 +67,15 @@ class Settings:
         unchecked = []
         if any(CLIENT_SETTINGS[0] not in values for values in self._ours):
             unchecked.append("the settings of brokers of an earlier release; finish the upgrade")
-        context, configured = self._context, []
+        context, configured = self._context, list[str]()
         try:
             self._theirs = await gather_all(
-                source.broker_configs(broker_id, SOURCE_KEYS) for broker_id in source.brokers
+                source.broker_configs(broker_id, (*SOURCE_KEYS, _PROTOCOLS))
+                for broker_id in source.brokers
             )
             # It needs the same right.
-            configured = [] if GROUPS in context.link.skipped else await source.configured_groups()
+            if GROUPS not in context.link.skipped:
+                configured = await self._configured_groups(source, unchecked)
         except PermissionDeniedError as error:
             unchecked.append(f"the settings of the source's brokers: {error.message}")
         # A group that has configs and has never run may be meant for any topic.
@@ -100,6 +104,19 @@ class Settings:
             for group in configured
         }
         self.unchecked = unchecked
+
+    async def _configured_groups(self, source: Source, unchecked: list[str]) -> list[str]:
+        """Returns the groups that may have configs. Kafka 4.0 has such configs and cannot list them, so only named groups are found there."""
+        if (listed := await source.configured_groups()) is not None:
+            return listed
+        if not any("consumer" in values.get(_PROTOCOLS, "").lower() for values in self._theirs):
+            return []
+        asked = samples(self._context.link.groups or ".*")
+        if not all(asked.values()):
+            unchecked.append(
+                "the configs of groups that have never run, which Kafka before 4.1 cannot list; name every group in --groups, or set their configs here"
+            )
+        return [name for name, is_name in asked.items() if is_name]
 
     async def _read(self, **fields: Any) -> pb.ReadClientSettingsResponse:
         request = pb.ReadClientSettingsRequest(**fields)

@@ -192,14 +192,14 @@ class Source:
             for result in await self._configs(None, _TOPIC_RESOURCE, names)
         }
 
-    async def configured_groups(self) -> list[str]:
-        """Lists the groups that have configs, whether or not they exist. Kafka can do so from 4.1 on."""
+    async def configured_groups(self) -> list[str] | None:
+        """Lists the groups that have configs, whether or not they exist; None if the source cannot, as Kafka before 4.1."""
         try:
             response = await self.ask(
                 None, "list_config_resources", resource_types=(_GROUP_RESOURCE,)
             )
         except UnsupportedError:
-            return []
+            return None
         if response.error_code:
             raise refusal("ListConfigResources", response.error_code)
         return [row.resource_name for row in response.config_resources]

@@ -37,6 +37,7 @@ class TopicCopy:
         following: The outcome of giving the copy the source's configs and partitions.
         written_ms: When the source's ends were last seen to change.
         restarts: How often the copy was begun again.
+        is_protected: What the database says of its protection at the source; None until that is known.
         is_recorded: The bucket has a manifest with this topic. Until then, a rebuild would take its segments for a writable topic's.
     """
 
@@ -51,6 +52,7 @@ class TopicCopy:
         self.source: SourceTopic | None = None
         self.configs: LinkedConfigs | None = None
         self.following: Final = Failure()
+        self.is_protected: bool | None = None
         self.is_recorded = False
         self._context = context
         self._earlier = earlier or pb.TopicProgress()

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Self
 
 from aquifer_core.cluster_metadata._links import Check, LinkPatterns, acl_text, named
+from aquifer_core.cluster_metadata._protection import IS_PROTECTED, WITHHELD_REMEDY, withheld_text
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.read_replica import SourceRange
@@ -163,6 +164,15 @@ def withheld_acls(link: str, first: Sequence[Acl], count: int) -> list[Item]:
         _acceptable(
             Check.ACLS, text, f"apply them with `aquifer link alter {alter}`, create narrower ones"
         )
+    ]
+
+
+def withheld_records(broker_ids: Collection[int], protected: Collection[str]) -> list[Item]:
+    """The item for protected topics that no client could read after the move."""
+    if not (broker_ids and protected):
+        return []
+    return [
+        Item(Check.PROTECTION, withheld_text(broker_ids, protected, IS_PROTECTED), WITHHELD_REMEDY)
     ]
 
 

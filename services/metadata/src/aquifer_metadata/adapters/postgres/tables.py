@@ -194,6 +194,8 @@ cluster = _table(
     Column("access_suspended", Boolean, nullable=False, server_default="false"),
     Column("quota_version", BigInteger, nullable=False, server_default="0"),
     Column("removed_broker_epoch", BigInteger, nullable=False, server_default="0"),
+    # Whether the last broker that was removed denied what no ACL allows.
+    Column("removed_broker_enforced_acls", Boolean),
     # `new`, `refused` or `admitted`; see `AdmitNewCluster`.
     Column("admission", Text, nullable=False, server_default="admitted"),
     Column("defaults", JSONB, nullable=False, server_default="[]"),
@@ -509,6 +511,13 @@ cluster_recovery = _table(
     Column("manifest_digest", Text),
 )
 
+# One row for each rebuild, by the version of its restore. `files` is a `ReadWalFiles`.
+read_wal_files = _table(
+    "read_wal_files",
+    Column("version", BigInteger, primary_key=True, autoincrement=False),
+    Column("files", LargeBinary, nullable=False),
+)
+
 # Written by triggers; see `engine.change_marks`.
 change_mark = _table(
     "change_mark",
@@ -704,6 +713,8 @@ kafka_broker = _table(
     Column("measured_at", DateTime(timezone=True)),
     # Random, and new with every stored report. Null makes the broker claim its topics and report its leaders again.
     Column("revision", BigInteger),
+    # As in the report, which is too large to read for every listing of a read replica.
+    Column("has_authorizer", Boolean),
 )
 
 kafka_topic = _table(

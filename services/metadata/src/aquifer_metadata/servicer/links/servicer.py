@@ -73,8 +73,13 @@ class LinkStore(Protocol):
     ) -> pb.SyncLinkResponse:
         """Stores a report, and reads what the link's manager has to do."""
 
-    async def follow(self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic]) -> dict[str, str]:
-        """Creates and changes linked topics, and returns why some were refused."""
+    async def release_open_copies(self) -> None:
+        """Lets brokers serve the copies that an earlier release has made without a login, and without finding an ACL."""
+
+    async def follow(
+        self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic], is_protected: Mapping[str, bool]
+    ) -> dict[str, str]:
+        """Creates, changes and protects linked topics, and returns why some were refused."""
 
     async def raise_start(self, run: pb.LinkRun, where: TopicIdPartition, offset: int) -> None:
         """Raises a log's start."""
@@ -120,10 +125,14 @@ class LinkServicer(LinkServiceServicer):
         self._gauges: LinkGauges | None = None
 
     async def record_findings(self) -> None:
-        """Updates the gauges of findings and lag, from the first link on. It works while no manager runs."""
+        """Updates the gauges of findings and lag, from the first link on. It works while no manager runs.
+
+        It also releases the open copies of earlier releases, which a rebuild or the trash can bring back at any time.
+        """
         if (statuses := await self._store.statuses("")) or self._gauges:
             self._gauges = self._gauges or LinkGauges()
             self._gauges.record(statuses)
+            await self._store.release_open_copies()
 
     async def PutLink(self, request: pb.PutLinkRequest, context: object) -> pb.PutLinkResponse:
         LINK_DEFINITION.check(request.ByteSize())
@@ -208,17 +217,22 @@ class LinkServicer(LinkServiceServicer):
 
     async def SyncLink(self, request: pb.SyncLinkRequest, context: object) -> pb.SyncLinkResponse:
         report = request.report if request.HasField("report") else None
+        if not request.version:
+            await self._store.release_open_copies()
         return await self._store.sync(_checked(request.run), report, request.version)
 
     async def FollowTopics(
         self, request: pb.FollowTopicsRequest, context: object
     ) -> pb.FollowTopicsResponse:
         LINK_TOPICS.check(len(request.topics))
+        LINK_TOPICS.check(len(request.is_protected))
         for topic in request.topics:
             uuid_from_pb(topic.source_topic_id, "source_topic_id")
             if not 0 <= topic.leader_epoch < _MAX_EPOCH:
                 raise InvalidRequestError(f"{shortened(topic.name)!r} has an invalid leader epoch")
-        problems = await self._store.follow(_checked(request.run), request.topics)
+        problems = await self._store.follow(
+            _checked(request.run), request.topics, request.is_protected
+        )
         return pb.FollowTopicsResponse(problems=problems)
 
     async def ExtendLinkedLog(

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from aquifer_core.bounds.stored import BROKERS
+from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     STATELESS_FEATURE,
     BrokerInfo,
@@ -399,11 +400,20 @@ async def _end_leases(
 async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElement[bool]) -> None:
     """Deletes registrations with their settings and claims."""
     connection = changes.connection
-    statement = delete(broker).where(condition).returning(broker.c.broker_id, broker.c.broker_epoch)
-    for broker_id, broker_epoch in (await connection.execute(statement)).all():
+    statement = (
+        delete(broker)
+        .where(condition)
+        .returning(broker.c.broker_id, broker.c.broker_epoch, broker.c.features)
+    )
+    for broker_id, broker_epoch, features in (await connection.execute(statement)).all():
         # The registration has moved groups, and must go on fencing coordinators that missed it.
         highest = func.greatest(cluster.c.removed_broker_epoch, broker_epoch)
-        await connection.execute(update(cluster).values(removed_broker_epoch=highest))
+        await connection.execute(
+            update(cluster).values(
+                removed_broker_epoch=highest,
+                removed_broker_enforced_acls=ENFORCED_ACLS_FEATURE in features,
+            )
+        )
         await connection.execute(
             delete(broker_config).where(broker_config.c.name == str(broker_id))
         )

@@ -7,6 +7,7 @@ from typing import Any, Final
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.config._linked import LINKED, link_of
+from aquifer_core.config._protection import PROTECTED, is_protected, protection_of
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
@@ -201,12 +202,16 @@ def _check_continues(segment: RemoteLogSegmentMetadata, extent: SourceRange) -> 
 
 
 async def seal_topics(
-    changes: ClusterTransaction, stored: pb.StoredLink, finals: Sequence[pb.FinalTopic]
+    changes: ClusterTransaction,
+    stored: pb.StoredLink,
+    finals: Sequence[pb.FinalTopic],
+    *,
+    is_forced: bool,
 ) -> None:
     """Starts the topics' logs in the journal after their segments, and adds the topics to the link's promoted ones.
 
     Raises:
-        ConcurrentUpdateError: A topic is not being copied, or its logs have other bounds than expected.
+        ConcurrentUpdateError: A topic is not being copied, its logs have other bounds than expected, or its protection is unknown.
     """
     connection = changes.connection
     present = await _own_topics(changes, stored, [final.topic.topic_id for final in finals])
@@ -216,6 +221,10 @@ async def seal_topics(
         if own is None or own.linked.is_sealed:
             raise ConcurrentUpdateError(f"{final.topic.name} is not being copied")
         info, key = own.info, to_uuid(own.info.topic_id)
+        if protection_of(info.configs) is None and not is_forced:
+            raise ConcurrentUpdateError(
+                f"the link's manager has not said whether the source protects {info.name}; finish the upgrade"
+            )
         sealed = str(own.linked._replace(is_sealed=True))
         await _set_configs(changes, key, {**info.configs, LINKED: sealed})
         partitions = [(key, partition.partition) for partition in info.partitions]
@@ -249,10 +258,14 @@ async def seal_topics(
 async def open_topics(
     changes: ClusterTransaction, stored: pb.StoredLink, topic_ids: Sequence[str]
 ) -> None:
-    """Makes the sealed ones among these topics writable."""
+    """Makes the sealed ones among these topics writable. They keep their protection."""
     for info, linked in (await _own_topics(changes, stored, topic_ids)).values():
         if linked.is_sealed:
-            configs = {key: value for key, value in info.configs.items() if key != LINKED}
+            configs = {
+                key: value for key, value in info.configs.items() if key not in (LINKED, PROTECTED)
+            }
+            if is_protected(info.configs):
+                configs[PROTECTED] = "true"
             await _set_configs(changes, to_uuid(info.topic_id), configs)
 
 

@@ -5,6 +5,7 @@ from typing import Any, Final, NamedTuple
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config._linked import LINKED, Linked, link_of
+from aquifer_core.config._protection import PROTECTED
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 from google.protobuf import json_format
@@ -94,11 +95,16 @@ async def list_topics(
 ) -> dict[str, list[pb.LinkedTopic]]:
     """Lists the topics of one link or of all, by the name of their link, each sorted by name."""
     state = topic.c.configs[LINKED].astext
-    query = select(topic.c.name, topic.c.topic_id, state, _PARTITIONS).where(IS_LINKED)
+    is_protected = topic.c.configs[PROTECTED].astext != "false"
+    query = select(topic.c.name, topic.c.topic_id, state, _PARTITIONS, is_protected).where(
+        IS_LINKED
+    )
     if link_name and "\0" not in link_name:
         query = query.where(func.split_part(state, ",", 1) == link_name)
     found: dict[str, list[pb.LinkedTopic]] = {}
-    for name, topic_id, value, partitions in await connection.execute(query.order_by(topic.c.name)):
+    for name, topic_id, value, partitions, protected in await connection.execute(
+        query.order_by(topic.c.name)
+    ):
         if linked := link_of({LINKED: value}):
             found.setdefault(linked.link, []).append(
                 pb.LinkedTopic(
@@ -108,6 +114,7 @@ async def list_topics(
                     partitions=partitions,
                     sealed=linked.is_sealed,
                     link=linked.link,
+                    is_protected=protected,
                 )
             )
     return found

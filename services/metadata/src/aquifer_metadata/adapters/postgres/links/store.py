@@ -7,7 +7,8 @@ from typing import Final, TypeVar
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.bounds.services import LINK_TOPICS, LINKS
-from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
+from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE, UNPROVEN
+from aquifer_core.cluster_metadata._protection import Guard, withholding_brokers
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.quotas import QuotaKey
 from aquifer_core.errors import (
@@ -30,6 +31,7 @@ from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
     PartitionFactory,
     TopicDefaults,
 )
+from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
 from aquifer_metadata.adapters.postgres.engine.change_signal import (
     CLUSTER,
@@ -37,7 +39,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import (
     partition_signal,
 )
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.links import access, clients, logs, rows
+from aquifer_metadata.adapters.postgres.links import access, clients, logs, protection, rows
 from aquifer_metadata.adapters.postgres.links.guards import check_may_delete, check_may_link
 from aquifer_metadata.adapters.postgres.links.topics import TopicFollowing
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
@@ -48,9 +50,6 @@ T = TypeVar("T")
 _NAMED_ACLS: Final = 1_000
 """All of a link's ACLs might not fit a response."""
 _NOW_MS: Final = literal_column(DATABASE_NOW_MS, link_run.c.claimed_ms.type)
-_ENFORCES_ACLS: Final = text(
-    f"SELECT EXISTS (SELECT FROM broker WHERE '{ENFORCED_ACLS_FEATURE}' = ANY (features))"
-)
 _CLAIM: Final = text(f"""
 INSERT INTO link_run AS r (name, owner, claimed_ms, reported_ms)
 SELECT name, :owner, {DATABASE_NOW_MS}, {DATABASE_NOW_MS} FROM link ORDER BY name
@@ -194,6 +193,11 @@ class SqlLinkStore:
                 raise InvalidRequestError(
                     f"link {name!r} has no copy of {shortened(min(unknown))!r}; see `aquifer link status {shell_arguments(name)}`"
                 )
+            is_safe = (
+                withdraw or promotion.force or promotion.expects_no_writes or promotion.is_holding
+            )
+            if not is_safe and {one.name for one in topics if not one.sealed} & {*promotion.topics}:
+                raise InvalidRequestError(UNPROVEN)
             await _lock_run(connection, name)
             pending = await rows.load_promotion(connection, name)
             if pending is not None and pending.id != promotion.id:
@@ -274,7 +278,14 @@ class SqlLinkStore:
                 response.sealed_properties = stored.sealed_properties
                 response.promoted.extend(stored.promoted)
                 response.fenced.extend(stored.fenced)
-                response.enforces_acls = bool(await connection.scalar(_ENFORCES_ACLS))
+                brokers = await load_brokers(connection)
+                response.enforces_acls = any(
+                    ENFORCED_ACLS_FEATURE in one.features for one in brokers
+                )
+                response.guards_protected = any(
+                    one.alive and Guard.ACLS in one.features for one in brokers
+                )
+                response.withholding_brokers.extend(withholding_brokers(brokers))
                 response.topics.extend(
                     (await rows.list_topics(connection, run.name)).get(run.name, ())
                 )
@@ -291,10 +302,22 @@ class SqlLinkStore:
             )
         return await self._database.snapshot(work)
 
-    async def follow(self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic]) -> dict[str, str]:
+    async def release_open_copies(self) -> None:
+        async def work(changes: ClusterTransaction) -> None:
+            await protection.release_open_copies(changes)
+            await changes.finish()
+
+        if await self._database.rows(protection.OPEN_COPIES):
+            await self._change(work)
+
+    async def follow(
+        self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic], is_protected: Mapping[str, bool]
+    ) -> dict[str, str]:
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> dict[str, str]:
             factory = PartitionFactory(self._defaults)
-            problems = await TopicFollowing(changes, stored, self._topics, factory).follow(topics)
+            await protection.protect_copies(changes, stored, is_protected)
+            following = TopicFollowing(changes, stored, self._topics, factory, is_protected)
+            problems = await following.follow(topics)
             await changes.finish()
             return problems
 
@@ -363,7 +386,8 @@ class SqlLinkStore:
                 or not pending.topics
             ):
                 raise ConcurrentUpdateError("the promotion is no longer requested")
-            await logs.seal_topics(changes, stored, topics)
+            await protection.release_open_copies(changes)
+            await logs.seal_topics(changes, stored, topics, is_forced=pending.force)
             if missing := set(pending.topics) - {topic.name for topic in stored.promoted}:
                 raise ConcurrentUpdateError(f"the link has no copy of {shortened(min(missing))!r}")
             await rows.save_link(changes.connection, stored)

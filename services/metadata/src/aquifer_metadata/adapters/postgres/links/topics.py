@@ -7,6 +7,7 @@ from typing import Final
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, PartitionInfo, TopicInfo
 from aquifer_core.config._linked import LINKED, Linked, link_of
+from aquifer_core.config._protection import protection_of, with_protection
 from aquifer_core.config.declared import configs_to_store, with_factor, with_implied_mode
 from aquifer_core.errors import AlreadyExistsError, AquiferError
 from aquifer_core.ids import KafkaUuid
@@ -26,6 +27,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     update_partitions,
 )
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore, insert_topics
+from aquifer_metadata.adapters.postgres.links.protection import check_brokers_protect
 from aquifer_metadata.adapters.postgres.links.rows import own_topic
 from aquifer_metadata.adapters.postgres.tables import group_offset, topic
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
@@ -45,7 +47,9 @@ class TopicFollowing:
         stored: pb.StoredLink,
         topics: SqlTopicStore,
         factory: PartitionFactory,
+        is_protected: Mapping[str, bool],
     ) -> None:
+        self._is_protected = is_protected
         self._changes = changes
         self._connection = changes.connection
         self._name = stored.link.name
@@ -94,6 +98,9 @@ class TopicFollowing:
             configs_to_store(with_implied_mode(source.configs)), max(1, source.replication_factor)
         )
         configs |= own_configs(before) | {LINKED: str(linked)}
+        configs = with_protection(configs, self._is_protected.get(source.name))
+        if present is None and protection_of(configs):
+            await check_brokers_protect(self._connection)
         defaults.check(configs)
         await check_may_compact(self._connection, configs, before)
         await self._space.take(configs, before)

@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
+from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
+from aquifer_core.cluster_metadata.access import ResourceType
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.read_replica import (
     SourceChanges,
@@ -10,6 +12,8 @@ from aquifer_core.cluster_metadata.read_replica import (
     SourceTopic,
     SourceTopics,
 )
+from aquifer_core.config._linked import LINKED
+from aquifer_core.config._protection import PROTECTED
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.errors import InvalidConfigurationError, UnavailableError
 from aquifer_core.ids import KafkaUuid
@@ -35,14 +39,20 @@ UNION SELECT cluster_id, true, true FROM kafka_broker ORDER BY 1
 _NEWEST_EPOCH: Final = (
     "(SELECT coalesce(max(leader_epoch), 0) FROM remote_log_epoch e WHERE e.topic_id = t.topic_id)"
 )
+# Stateless brokers leave no row when they stop. Null means that no broker has said.
+_NODES_PROTECT: Final = f"""(
+  SELECT EXISTS (SELECT FROM acl WHERE resource_type = {ResourceType.TOPIC:d})
+    OR coalesce((SELECT bool_or('{ENFORCED_ACLS_FEATURE}' = ANY (features)) FROM broker), removed_broker_enforced_acls) FROM cluster)"""
 _NODE_TOPICS: Final = text(f"""
-SELECT topic_id, name, (SELECT max(partition) + 1 FROM topic_partition p WHERE p.topic_id = t.topic_id), {_NEWEST_EPOCH}
+SELECT topic_id, name, (SELECT max(partition) + 1 FROM topic_partition p WHERE p.topic_id = t.topic_id), {_NEWEST_EPOCH},
+  {_NODES_PROTECT} OR coalesce(configs ->> '{PROTECTED}' <> 'false', CASE WHEN NOT configs ? '{LINKED}' THEN false END)
 FROM topic t WHERE lower(trim(configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true' ORDER BY name
 """)
 # The last report of a stopped broker counts, unless a later report has another topic of that name.
 # A topic that was restored from the trash counts once it has all its segments, and yields its name to any that Kafka has.
 KAFKA_TOPICS: Final = text(f"""
-SELECT DISTINCT ON (name) topic_id, name, partitions, {_NEWEST_EPOCH}
+SELECT DISTINCT ON (name) topic_id, name, partitions, {_NEWEST_EPOCH},
+  (SELECT bool_or(has_authorizer) FROM kafka_broker WHERE cluster_id = :cluster_id)
 FROM (
   SELECT unnest(topic_ids) AS topic_id, max(reported_at) AS reported_at FROM kafka_broker WHERE cluster_id = :cluster_id GROUP BY 1
   UNION ALL

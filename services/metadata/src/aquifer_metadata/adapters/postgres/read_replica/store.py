@@ -7,6 +7,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, EpochFloor, SourceTopic
 from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.config._protection import with_protection
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import delete, func, select, text, update
@@ -14,6 +15,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.protection import record_protection
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     has_id_of,
     insert_partitions,
@@ -141,6 +143,7 @@ async def _add(
     wanted = {topic.topic_id: topic for topic in topics}
     known = await load_topics(connection, has_id_of(topic.c.topic_id, map(to_uuid, wanted)))
     present = {topic.topic_id: topic.partitions for topic in known}
+    await record_protection(changes, [(info, wanted[info.topic_id].is_protected) for info in known])
     counts = await connection.execute(select(leader, func.count()).group_by(leader))
     load: Counter[int] = Counter(dict(counts.all()))
     able = homes.candidates(brokers)
@@ -159,7 +162,7 @@ async def _add(
         if before:
             grown += [(to_uuid(source_topic.topic_id), info) for info in made]
         else:
-            configs = {READ_REPLICA_OF: source}
+            configs = with_protection({READ_REPLICA_OF: source}, source_topic.is_protected)
             new.append(
                 TopicInfo(
                     topic_id=source_topic.topic_id,

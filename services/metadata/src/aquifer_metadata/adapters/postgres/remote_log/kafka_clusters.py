@@ -32,13 +32,14 @@ _HAS_PREVIOUS: Final = (
     "cluster_id = :cluster_id AND broker_id = :broker_id AND revision = :previous_revision"
 )
 _REPORT: Final = text(f"""
-INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report, revision)
-VALUES (:cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report, :revision)
+INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report, revision, has_authorizer)
+VALUES (:cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report, :revision, :has_authorizer)
 ON CONFLICT (cluster_id, broker_id) DO UPDATE
-SET {_TIMES}, topic_ids = excluded.topic_ids, report = excluded.report, revision = excluded.revision
+SET {_TIMES}, topic_ids = excluded.topic_ids, report = excluded.report, revision = excluded.revision, has_authorizer = excluded.has_authorizer
 """)
 _REPORT_CHANGED: Final = text(f"""
-UPDATE kafka_broker SET {_TIMES}, topic_ids = CAST(:topic_ids AS uuid[]), report = :report, revision = :revision WHERE {_HAS_PREVIOUS}
+UPDATE kafka_broker SET {_TIMES}, topic_ids = CAST(:topic_ids AS uuid[]), report = :report, revision = :revision, has_authorizer = :has_authorizer
+WHERE {_HAS_PREVIOUS}
 """)
 _NAMED_BEFORE: Final = text(
     "SELECT unnest(topic_ids) FROM kafka_broker WHERE cluster_id = :cluster_id AND broker_id = :broker_id"
@@ -145,6 +146,7 @@ class SqlKafkaClusters:
         final_starts: Sequence[FinalLogStart] = (),
         rested_ms: int = 0,
         previous_revision: int = 0,
+        has_authorizer: bool | None = None,
     ) -> int:
         revision = secrets.randbits(62) + 1
         values = {
@@ -155,6 +157,7 @@ class SqlKafkaClusters:
             "rested_ms": rested_ms,
             "revision": revision,
             "previous_revision": previous_revision,
+            "has_authorizer": has_authorizer,
         }
         rows = {(partition.topic_id, partition.partition): partition for partition in led}.values()
         changes = [

@@ -11,6 +11,7 @@ from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicResponse a
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewTopic
+from aquifer_core.config._protection import PROTECTED, is_protected
 from aquifer_core.config.declared import configs_to_store
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.errors import (
@@ -92,6 +93,9 @@ SELECT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id AND restored
 _HAS_NODES: Final = text(
     "SELECT removed_broker_epoch > 0 OR EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) FROM cluster"
 )
+_SOURCE_CONFIGS: Final = text("""
+SELECT configs FROM topic WHERE topic_id = :source UNION ALL SELECT configs FROM deleted_topic WHERE topic_id = :source
+""")
 _SOURCE_PARTITIONS: Final = text("""
 SELECT greatest(0, (SELECT max(partition) + 1 FROM topic_partition WHERE topic_id = :source),
   (SELECT max(partition) + 1 FROM remote_log_partition WHERE topic_id = :source))
@@ -158,6 +162,8 @@ class SqlReservations:
                 reason=ErrorReason.INVALID_PARTITIONS,
             )
         configs = configs_to_store(with_default_mode(_CONFIGS, await load_brokers(connection)))
+        if any(map(is_protected, await connection.scalars(_SOURCE_CONFIGS, values))):
+            configs[PROTECTED] = "true"
         shape = {"configs": json.dumps(configs), "partitions": json.dumps([{}] * count)}
         grace_ms = max(self.policy.grace_ms or 0, DEFAULT_GRACE_MS)
         values = values | shape | {"count": count, "grace_ms": grace_ms}

@@ -11,6 +11,7 @@ import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedReplica;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedTopic;
 import com.google.protobuf.InvalidProtocolBufferException;
 import io.aquifer.kafka.background.Worker;
+import io.aquifer.kafka.broker.BrokerSettings;
 import io.aquifer.kafka.broker.KafkaMetrics;
 import io.aquifer.kafka.broker.KafkaRelease;
 import io.aquifer.kafka.broker.LogDirs;
@@ -41,6 +42,7 @@ import org.slf4j.LoggerFactory;
 final class Reporter implements AutoCloseable {
     private static final Duration INTERVAL = Duration.ofSeconds(5);
     private static final Duration MIN_PAUSE = Duration.ofMillis(500);
+    private static final Duration START_POLL = Duration.ofMillis(200);
     private static final Duration FAREWELL = Duration.ofSeconds(1);
     /** Changes bring a report forward only while measuring takes less than a twentieth of a core. */
     private static final int REST_FACTOR = 20;
@@ -59,7 +61,9 @@ final class Reporter implements AutoCloseable {
     private final Telemetry telemetry;
     private final Settings settings;
     private final Worker worker = new Worker("aquifer-report", this::pass);
+    private final Worker startWatcher = new Worker("aquifer-log-starts", this::watchStarts);
     private final FinalLogStarts finalStarts;
+    private final Optional<Boolean> hasAuthorizer = BrokerSettings.hasAuthorizer();
     private volatile KafkaBrokerReport sent;
     /** When a report last failed. An outage of the service is not held against the watch. */
     private long failedNanos = System.nanoTime();
@@ -76,6 +80,7 @@ final class Reporter implements AutoCloseable {
         finalStarts = new FinalLogStarts(sources.logDirs);
         if (settings.clusterId().isPresent() && settings.brokerNumber().isPresent()) {
             worker.start();
+            startWatcher.start();
         }
     }
 
@@ -87,6 +92,7 @@ final class Reporter implements AutoCloseable {
     /** Reports the stop, if the service responds at once. Risen log starts get longer, since read replicas have no other source of them. */
     @Override
     public void close() {
+        startWatcher.close();
         worker.close();
         if (sent != null) {
             try (Operation operation = telemetry.routine("report")) {
@@ -98,6 +104,15 @@ final class Reporter implements AutoCloseable {
                 LoggerFactory.getLogger(Reporter.class).debug("The stop was not reported: {}", error.getMessage());
             }
         }
+    }
+
+    /** Kafka tells no plugin of DeleteRecords. Read replicas serve the deleted records until a report has the new log start. */
+    private Duration watchStarts() {
+        long startNanos = System.nanoTime();
+        if (finalStarts.hasRisen()) {
+            changed();
+        }
+        return Duration.ofNanos(Math.max(START_POLL.toNanos(), REST_FACTOR * (System.nanoTime() - startNanos)));
     }
 
     private Duration pass() throws RpcException, InvalidProtocolBufferException, InterruptedException {
@@ -170,6 +185,7 @@ final class Reporter implements AutoCloseable {
                 .putAllShieldProblems(SHIELDS.problems())
                 .setPendingDeletions(sources.deletions.count())
                 .setDeletionError(sources.deletions.count() == 0 ? "" : sources.deletions.lastError());
+        hasAuthorizer.ifPresent(report::setHasAuthorizer);
         report.addAllUnreachable(caller.unreachable());
         if (storage.isPresent()) {
             report.mergeFrom(storage.get().network());

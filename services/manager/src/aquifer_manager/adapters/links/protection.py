@@ -1,0 +1,42 @@
+"""Finds out which topics the source protects with ACLs."""
+
+import asyncio
+import math
+from collections.abc import Collection
+
+from aquifer_core.errors import InvalidRequestError, PermissionDeniedError
+
+from aquifer_manager.adapters.links.access import ACL_S, list_acls
+from aquifer_manager.adapters.links.denied import may_allow_everyone
+from aquifer_manager.adapters.links.parts import LinkContext
+from aquifer_manager.adapters.links.source import Source
+from aquifer_manager.domain.links.protection import readable_by_all
+
+
+class Protection:
+    """A topic is unprotected if the source has no authorizer, or if its ACLs let a client without a login read, and the link is one.
+
+    A link with a login cannot tell what others may do, because Kafka hides its super users, its defaults and who can log in.
+    """
+
+    def __init__(self, context: LinkContext) -> None:
+        self._context = context
+        self._due_s = -math.inf
+
+    async def read(
+        self, source: Source, topics: Collection[str], *, anyway: bool
+    ) -> dict[str, bool]:
+        """Returns whether each topic is protected. Unless `anyway`, it returns nothing while a source with many ACLs gets a pause."""
+        clock = self._context.clock
+        if not topics or not (anyway or clock.monotonic_s() >= self._due_s):
+            return {}
+        try:
+            acls = await list_acls(source)
+        except (PermissionDeniedError, InvalidRequestError):
+            return dict.fromkeys(topics, True)
+        self._due_s = clock.monotonic_s() + len(acls or ()) * ACL_S
+        if acls is None or self._context.link.key_id:
+            return dict.fromkeys(topics, acls is not None)
+        readable = await asyncio.to_thread(readable_by_all, acls, topics)
+        by_default = None in readable.values() and await may_allow_everyone(source, acls)
+        return {name: not (by_default if said is None else said) for name, said in readable.items()}
