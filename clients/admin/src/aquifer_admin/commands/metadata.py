@@ -177,14 +177,27 @@ async def confirm(
     write: Annotated[
         bool, typer.Option("--apply", help="Resume expiration. The default is a dry run.")
     ] = False,
+    gives_up_late_files: Annotated[
+        bool,
+        typer.Option(
+            "--give-up-late-files",
+            help="With --apply, also let the WAL files go that have arrived after the rebuild, with the records that only they have.",
+        ),
+    ] = False,
     yes: YesOption = False,
 ) -> Report:
     """Show what retention would delete from recovered topics; with --apply, let it.
 
     Brokers and managers must be running. A topic that cannot be previewed stays paused, and the exit code is 1.
     """
+    if gives_up_late_files and (topic or not write):
+        raise typer.BadParameter("--give-up-late-files needs --apply, and is about all topics")
     ask = None if yes else partial(confirm_loss, yes=False)
+    if gives_up_late_files:
+        confirm_loss("The records that only late WAL files have are deleted for good.", yes=yes)
     found = await expiration.confirm(session, topic, write=write, ask=ask)
+    if gives_up_late_files:
+        await session.metadata.give_up_late_wal_files()
     paused, resumed = found.paused, found.resumed
     rows = [asdict(partition) for partition in found.partitions]
     failed = any(partition.error for partition in found.partitions)
@@ -195,7 +208,11 @@ async def confirm(
     else:
         summary = "Expiration is still paused. Correct retention with `aquifer topics alter TOPIC --set retention.ms=DURATION`, then repeat with --apply."
         if found.frees_wal_files:
-            summary += " That also frees the WAL files and mirror objects from before the rebuild. Any that have arrived since are in no log, so copy them first."
+            summary += (
+                " That also frees the WAL files and mirror objects that the rebuild has used."
+            )
+    if gives_up_late_files:
+        summary += " The late WAL files are no longer kept."
     return Report(
         document={"ok": not failed, "applied": write, "resumed": resumed, "partitions": rows},
         body=stacked(table("Retention deletes", _EXPIRING, rows), summary),

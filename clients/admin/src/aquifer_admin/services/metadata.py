@@ -138,6 +138,9 @@ class Metadata(Peer):
         self.append_rebuilt_segments = Unary(
             self, recovery.AppendRebuiltSegments, recovery_pb.AppendRebuiltSegmentsRequest
         )
+        self.give_up_late_wal_files = Unary(
+            self, recovery.GiveUpLateWalFiles, recovery_pb.GiveUpLateWalFilesRequest
+        )
         self.restore_journal = Unary(
             self, recovery.RestoreJournal, recovery_pb.RestoreJournalRequest
         )

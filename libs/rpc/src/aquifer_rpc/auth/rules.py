@@ -262,6 +262,8 @@ _SERVICES: Final = {
         "ExportManifest": Rule(_MANAGER),
         "RestoreCluster": Rule(_OPERATOR, audited=True),
         "RestoreJournal": Rule(_OPERATOR, audited=True),
+        "ListReadWalFiles": Rule(_MANAGER),
+        "GiveUpLateWalFiles": Rule(_OPERATOR, audited=True),
         "FindRecordedPartitions": Rule(_ANY),
         "AppendRebuiltSegments": Rule(_OPERATOR, audited=True),
         "ExportKeptStarts": Rule(_MANAGER),

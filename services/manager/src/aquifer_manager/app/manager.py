@@ -43,6 +43,7 @@ from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from aquifer_manager.adapters.index_cache import DiskIndexCache
 from aquifer_manager.adapters.kept_starts import AwaitedRolls, find_kept_start
+from aquifer_manager.adapters.late_wal_files import LateWalFiles
 from aquifer_manager.adapters.links.leases import CLAIM_INTERVAL_S, Links
 from aquifer_manager.adapters.links.parts import LinkParts
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
@@ -260,9 +261,10 @@ class Manager:
                 brokers=parts.registry.brokers,
                 reports=lambda address, led: brokers.logs_at(address).wal_reports(led),
             )
+            late = LateWalFiles(metadata_channel, partial(GrpcWalStore, storage_channel))
             epochs = EpochCollector(
                 GrpcJournalStore(metadata_channel).epoch_use,
-                partial(GrpcWalStore, storage_channel),
+                late.files_of,
                 partial(GrpcJournalMirror, storage_channel),
                 clock=self._clock,
                 scan_interval_s=settings.wal_scan_interval_ms / 1000,
@@ -276,13 +278,11 @@ class Manager:
                     wal.deletions.findings,
                     epochs.deletions.findings,
                     epochs.mirror_deletions.findings,
+                    late.findings,
                 ),
             )
             await self._start_wal(stack, wal, epochs)
-            roll = partial(
-                _if_supported, AwaitedRolls(metadata_channel, parts.registry, brokers).roll
-            )
-            await stack.enter_async_context(self._loop("rolls for restores", roll, 2.0))
+            await self._start_rolls(stack, AwaitedRolls(metadata_channel, parts.registry, brokers))
             assert require_store is not None
             link_parts = LinkParts(
                 channels=(metadata_channel, storage_channel),
@@ -337,6 +337,10 @@ class Manager:
         for channel in channels:
             stack.push_async_callback(channel.close)
         return channels
+
+    async def _start_rolls(self, stack: AsyncExitStack, rolls: AwaitedRolls) -> None:
+        roll = partial(_if_supported, rolls.roll)
+        await stack.enter_async_context(self._loop("rolls for restores", roll, 2.0))
 
     async def _start_wal(
         self, stack: AsyncExitStack, wal: WalFileManager, epochs: EpochCollector

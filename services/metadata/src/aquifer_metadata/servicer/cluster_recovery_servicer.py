@@ -156,9 +156,26 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
                     shard: Head(other.sequence, other.hash)
                     for shard, other in request.other_heads.items()
                 },
+                read_files=request.read_files.SerializeToString()
+                if request.HasField("read_files")
+                else None,
             )
         )
         return pb.RestoreJournalResponse()
+
+    async def ListReadWalFiles(
+        self, request: pb.ListReadWalFilesRequest, context: object
+    ) -> AsyncIterator[pb.ListReadWalFilesResponse]:
+        for version, data in await self._store.read_wal_files():
+            yield pb.ListReadWalFilesResponse(
+                version=version, read_files=pb.ReadWalFiles.FromString(data)
+            )
+
+    async def GiveUpLateWalFiles(
+        self, request: pb.GiveUpLateWalFilesRequest, context: object
+    ) -> pb.GiveUpLateWalFilesResponse:
+        await self._store.forget_read_wal_files()
+        return pb.GiveUpLateWalFilesResponse()
 
     async def ReportLocalLogs(
         self, request: pb.ReportLocalLogsRequest, context: object

@@ -24,6 +24,7 @@ from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.journal.store import JournalStore, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_rpc.convert.health import gap_from_pb
+from aquifer_rpc.rebuild.late_files import read_files
 from aquifer_rpc.rebuild.plan import PlannedSegment
 
 from aquifer_admin.cluster.lookup import in_parallel
@@ -256,7 +257,10 @@ class _Rebuild:
         if writer is not None:
             # A repeat must still be able to keep the stale batches.
             has_stale = any(partition.stale_files for partition in self._result.partitions)
-            await writer.finish(seal=not (self._result.damage or has_stale))
+            recent = (file.id for file in self._files.above(shards.lowest_floor))
+            await writer.finish(
+                read_files(shards.lowest_floor, recent), seal=not (self._result.damage or has_stale)
+            )
         return self._result
 
     def _take_bounds(self, generation: Generation) -> None:

@@ -88,10 +88,11 @@ class GenerationWriter:
             await self._add(log.key, [log.bounds.encode()], size_bytes=message.ByteSize())
             self._part.logs.append(message)
 
-    async def finish(self, *, seal: bool) -> None:
+    async def finish(self, read_files: pb.ReadWalFiles, *, seal: bool) -> None:
         """Hands the journal to the coordinators. Without a `seal`, a repeat of the rebuild may still replace the generation."""
         await self.begin_shard(FIRST_SHARD)
         self._body += (NO_LOG, encode_floor(self._floor))
+        self._part.read_files.CopyFrom(read_files)
         await self._write(SEALING_TERM if seal else REBUILD_TERM, is_last=True)
 
     async def _add(self, key: LogKey, entries: Iterable[bytes], *, size_bytes: int) -> None:

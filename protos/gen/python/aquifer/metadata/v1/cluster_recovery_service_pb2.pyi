@@ -601,6 +601,7 @@ class RestoreJournalRequest(_message.Message):
     HEAD_FIELD_NUMBER: _builtins.int
     SHARD_FIELD_NUMBER: _builtins.int
     OTHER_HEADS_FIELD_NUMBER: _builtins.int
+    READ_FILES_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """From `RestoreClusterResponse`."""
     wal_epoch: _builtins.int
@@ -623,6 +624,10 @@ class RestoreJournalRequest(_message.Message):
     def other_heads(self) -> _containers.MessageMap[_builtins.int, _journal_service_pb2.JournalHead]:
         """In the last part, by shard, the heads of the other shards that have logs."""
 
+    @_builtins.property
+    def read_files(self) -> Global___ReadWalFiles:
+        """Set in the last part, except by release 0.7.0 or earlier."""
+
     def __init__(
         self,
         *,
@@ -633,14 +638,152 @@ class RestoreJournalRequest(_message.Message):
         head: _journal_service_pb2.JournalHead | None = ...,
         shard: _builtins.int = ...,
         other_heads: _abc.Mapping[_builtins.int, _journal_service_pb2.JournalHead] | None = ...,
+        read_files: Global___ReadWalFiles | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["head", b"head"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["head", b"head", "read_files", b"read_files"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "head", b"head", "logs", b"logs", "other_heads", b"other_heads", "shard", b"shard", "version", b"version", "wal_epoch", b"wal_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "head", b"head", "logs", b"logs", "other_heads", b"other_heads", "read_files", b"read_files", "shard", b"shard", "version", b"version", "wal_epoch", b"wal_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestoreJournalRequest: _TypeAlias = RestoreJournalRequest  # noqa: Y015
+
+@_typing.final
+class ReadWalFiles(_message.Message):
+    """The WAL files that a rebuild has searched for records which the mirror lacks."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FLOOR_FIELD_NUMBER: _builtins.int
+    RUNS_FIELD_NUMBER: _builtins.int
+    floor: _builtins.int
+    """It has read all stored files of later WAL epochs."""
+    @_builtins.property
+    def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___WalFileRun]:
+        """Their names, ascending."""
+
+    def __init__(
+        self,
+        *,
+        floor: _builtins.int = ...,
+        runs: _abc.Iterable[Global___WalFileRun] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["floor", b"floor", "runs", b"runs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadWalFiles: _TypeAlias = ReadWalFiles  # noqa: Y015
+
+@_typing.final
+class WalFileRun(_message.Message):
+    """Consecutive WAL files of one broker."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    FIRST_SEQUENCE_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    broker_id: _builtins.int
+    """The broker."""
+    first_sequence: _builtins.int
+    """The sequence in the first file's original name."""
+    count: _builtins.int
+    """The number of files."""
+    def __init__(
+        self,
+        *,
+        broker_id: _builtins.int = ...,
+        first_sequence: _builtins.int = ...,
+        count: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "count", b"count", "first_sequence", b"first_sequence"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WalFileRun: _TypeAlias = WalFileRun  # noqa: Y015
+
+@_typing.final
+class ListReadWalFilesRequest(_message.Message):
+    """Requests what the rebuilds have read."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReadWalFilesRequest: _TypeAlias = ListReadWalFilesRequest  # noqa: Y015
+
+@_typing.final
+class ListReadWalFilesResponse(_message.Message):
+    """One rebuild."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    READ_FILES_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    """From its `RestoreClusterResponse`. The brokers that have run since have higher broker epochs."""
+    @_builtins.property
+    def read_files(self) -> Global___ReadWalFiles:
+        """What it has read."""
+
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        read_files: Global___ReadWalFiles | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["read_files", b"read_files"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["read_files", b"read_files", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReadWalFilesResponse: _TypeAlias = ListReadWalFilesResponse  # noqa: Y015
+
+@_typing.final
+class GiveUpLateWalFilesRequest(_message.Message):
+    """Gives up the records that only late WAL files have."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GiveUpLateWalFilesRequest: _TypeAlias = GiveUpLateWalFilesRequest  # noqa: Y015
+
+@_typing.final
+class GiveUpLateWalFilesResponse(_message.Message):
+    """Managers no longer keep them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GiveUpLateWalFilesResponse: _TypeAlias = GiveUpLateWalFilesResponse  # noqa: Y015
 
 @_typing.final
 class RestoredLog(_message.Message):

@@ -59,6 +59,16 @@ class ClusterRecoveryServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalResponse.FromString,
                 _registered_method=True)
+        self.ListReadWalFiles = channel.unary_stream(
+                '/aquifer.metadata.v1.ClusterRecoveryService/ListReadWalFiles',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ListReadWalFilesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ListReadWalFilesResponse.FromString,
+                _registered_method=True)
+        self.GiveUpLateWalFiles = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterRecoveryService/GiveUpLateWalFiles',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.GiveUpLateWalFilesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.GiveUpLateWalFilesResponse.FromString,
+                _registered_method=True)
         self.ReportLocalLogs = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterRecoveryService/ReportLocalLogs',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsRequest.SerializeToString,
@@ -138,6 +148,24 @@ class ClusterRecoveryServiceServicer:
 
         Errors:
         * `ABORTED` (CONCURRENT_UPDATE): another restore has begun since.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListReadWalFiles(self, request, context):
+        """Says which WAL files each rebuild has read, the latest rebuild first. Managers keep the files that have arrived later.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GiveUpLateWalFiles(self, request, context):
+        """Forgets that, so that managers delete the late files like any others. Idempotent.
+
+        Errors: none beyond the service's.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -226,6 +254,16 @@ def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
                     servicer.RestoreJournal,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalResponse.SerializeToString,
+            ),
+            'ListReadWalFiles': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListReadWalFiles,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ListReadWalFilesRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ListReadWalFilesResponse.SerializeToString,
+            ),
+            'GiveUpLateWalFiles': grpc.unary_unary_rpc_method_handler(
+                    servicer.GiveUpLateWalFiles,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.GiveUpLateWalFilesRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.GiveUpLateWalFilesResponse.SerializeToString,
             ),
             'ReportLocalLogs': grpc.unary_unary_rpc_method_handler(
                     servicer.ReportLocalLogs,
@@ -371,6 +409,60 @@ class ClusterRecoveryService:
             '/aquifer.metadata.v1.ClusterRecoveryService/RestoreJournal',
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreJournalResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListReadWalFiles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/ListReadWalFiles',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ListReadWalFilesRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ListReadWalFilesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GiveUpLateWalFiles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/GiveUpLateWalFiles',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.GiveUpLateWalFilesRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.GiveUpLateWalFilesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -66,6 +66,16 @@ class ClusterRecoveryServiceStub:
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): another restore has begun since.
     """
+    ListReadWalFiles: _grpc.UnaryStreamMultiCallable[_cluster_recovery_service_pb2.ListReadWalFilesRequest, _cluster_recovery_service_pb2.ListReadWalFilesResponse]
+    """Says which WAL files each rebuild has read, the latest rebuild first. Managers keep the files that have arrived later.
+
+    Errors: none beyond the service's.
+    """
+    GiveUpLateWalFiles: _grpc.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.GiveUpLateWalFilesRequest, _cluster_recovery_service_pb2.GiveUpLateWalFilesResponse]
+    """Forgets that, so that managers delete the late files like any others. Idempotent.
+
+    Errors: none beyond the service's.
+    """
     ReportLocalLogs: _grpc.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.ReportLocalLogsRequest, _cluster_recovery_service_pb2.ReportLocalLogsResponse]
     """Reports a starting broker's logs. The last expected report completes a recovery. Idempotent.
 
@@ -141,6 +151,16 @@ class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
 
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): another restore has begun since.
+    """
+    ListReadWalFiles: _aio.UnaryStreamMultiCallable[_cluster_recovery_service_pb2.ListReadWalFilesRequest, _cluster_recovery_service_pb2.ListReadWalFilesResponse]  # type: ignore[assignment]
+    """Says which WAL files each rebuild has read, the latest rebuild first. Managers keep the files that have arrived later.
+
+    Errors: none beyond the service's.
+    """
+    GiveUpLateWalFiles: _aio.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.GiveUpLateWalFilesRequest, _cluster_recovery_service_pb2.GiveUpLateWalFilesResponse]  # type: ignore[assignment]
+    """Forgets that, so that managers delete the late files like any others. Idempotent.
+
+    Errors: none beyond the service's.
     """
     ReportLocalLogs: _aio.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.ReportLocalLogsRequest, _cluster_recovery_service_pb2.ReportLocalLogsResponse]  # type: ignore[assignment]
     """Reports a starting broker's logs. The last expected report completes a recovery. Idempotent.
@@ -238,6 +258,28 @@ class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `ABORTED` (CONCURRENT_UPDATE): another restore has begun since.
+        """
+
+    @_abc_1.abstractmethod
+    def ListReadWalFiles(
+        self,
+        request: _cluster_recovery_service_pb2.ListReadWalFilesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_recovery_service_pb2.ListReadWalFilesResponse], _abc.AsyncIterator[_cluster_recovery_service_pb2.ListReadWalFilesResponse]]:
+        """Says which WAL files each rebuild has read, the latest rebuild first. Managers keep the files that have arrived later.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def GiveUpLateWalFiles(
+        self,
+        request: _cluster_recovery_service_pb2.GiveUpLateWalFilesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_recovery_service_pb2.GiveUpLateWalFilesResponse, _abc.Awaitable[_cluster_recovery_service_pb2.GiveUpLateWalFilesResponse]]:
+        """Forgets that, so that managers delete the late files like any others. Idempotent.
+
+        Errors: none beyond the service's.
         """
 
     @_abc_1.abstractmethod

@@ -113,6 +113,7 @@ class JournalPart:
     head: Head | None
     shard: int
     other_heads: Mapping[int, Head]
+    read_files: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,6 +151,12 @@ class RecoveryStore(Protocol):
 
     async def restore_journal(self, part: JournalPart) -> None:
         """Stores a part of the rebuilt journal."""
+
+    async def read_wal_files(self) -> Sequence[tuple[int, bytes]]:
+        """Returns the version and the `read_files` of each rebuild, the latest first."""
+
+    async def forget_read_wal_files(self) -> None:
+        """Forgets those of all rebuilds."""
 
     async def report(self, report: LogReport) -> ReportResult:
         """Checks a starting broker's logs. The last expected report completes a recovery."""

@@ -136,6 +136,10 @@ async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
     await _store_logs(connection, part)
     if part.head is None:
         return False
+    if part.read_files is not None:
+        await _upsert(
+            connection, tables.read_wal_files, [{"version": part.version, "files": part.read_files}]
+        )
     await _release(connection, {**part.other_heads, FIRST_SHARD: part.head}, part.wal_epoch)
     return True
 

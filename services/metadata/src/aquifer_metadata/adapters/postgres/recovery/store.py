@@ -14,7 +14,7 @@ from aquifer_core.errors import (
     PreconditionError,
 )
 from aquifer_core.journal._shards import FIRST_SHARD
-from sqlalchemy import exists, func, select, text, update
+from sqlalchemy import delete, exists, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -37,6 +37,7 @@ from aquifer_metadata.adapters.postgres.recovery.manifest_cache import ManifestC
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
+from aquifer_metadata.adapters.postgres.tables import read_wal_files
 from aquifer_metadata.domain.recovery import ports
 from aquifer_metadata.domain.rollback import OUTDATED
 
@@ -185,6 +186,13 @@ class SqlRecoveryStore:
 
         await self.database.write(work)
         self.signal.changed(CLUSTER)
+
+    async def read_wal_files(self) -> Sequence[tuple[int, bytes]]:
+        query = select(read_wal_files).order_by(read_wal_files.c.version.desc())
+        return [(row.version, row.files) for row in await self.database.rows(query)]
+
+    async def forget_read_wal_files(self) -> None:
+        await self.database.execute(delete(read_wal_files))
 
     async def report(self, report: ports.LogReport) -> ports.ReportResult:
         async def work(connection: AsyncConnection) -> ports.ReportResult | str:

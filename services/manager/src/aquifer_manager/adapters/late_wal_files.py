@@ -1,0 +1,64 @@
+"""Keeps the WAL files of coordinated topics that have arrived after a rebuild from being deleted."""
+
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
+from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream
+from aquifer_rpc.errors import if_unimplemented
+from aquifer_rpc.rebuild.late_files import is_late
+
+from aquifer_manager.domain.wal_epochs import ListedFiles
+
+
+class LateWalFiles:
+    """Takes the late files out of the listings of `EpochCollector`, and reports them."""
+
+    def __init__(self, metadata: Channel, files_of: Callable[[str], ListedFiles]) -> None:
+        self._stub = ClusterRecoveryServiceStub(metadata)
+        self._files_of = files_of
+        self._findings: list[Finding] = []
+
+    def files_of(self, namespace: str) -> ListedFiles:
+        """The files of a namespace that are not late."""
+        return _Filtered(self._files_of(namespace), self._without_late)
+
+    def findings(self) -> list[Finding]:
+        """Returns a finding if the last listing had late files."""
+        return self._findings
+
+    async def _without_late(self, store: ListedFiles) -> AsyncGenerator[WalFile, None]:
+        rebuilds: list[pb.ListReadWalFilesResponse] = []
+        with if_unimplemented():  # Release 0.7.0 records none.
+            pages = call_stream(self._stub.ListReadWalFiles, pb.ListReadWalFilesRequest())
+            rebuilds = [page async for page in pages]
+        count, example = 0, None
+        async with aclosing(store.stream()) as files:
+            async for file in files:
+                if is_late(file.id, rebuilds):
+                    count, example = count + 1, example or file.id
+                else:
+                    yield file
+        finding = FindingCode.WAL_FILES_LATE.found(
+            "WAL files",
+            f"{count:,} WAL files, such as {example}, have arrived after the rebuild, and are kept because their records may be in no log",
+            "produce those records again, and then run `aquifer metadata confirm --give-up-late-files --apply`",
+        )
+        self._findings = [finding] if count else []
+
+
+@dataclass(frozen=True, slots=True)
+class _Filtered:
+    store: ListedFiles
+    listing: Callable[[ListedFiles], AsyncGenerator[WalFile, None]]
+
+    def stream(self) -> AsyncGenerator[WalFile, None]:
+        return self.listing(self.store)
+
+    async def delete_each(self, files: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
+        return await self.store.delete_each(files)
