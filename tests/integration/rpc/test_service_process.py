@@ -22,6 +22,9 @@ class Settings(ServiceSettings):
 async def main(settings):
     if "address" in sys.argv:
         return print(settings.grpc.listen)
+    if "write" in sys.argv:
+        os.mkdir(sys.argv[-1])
+        return open(f"{sys.argv[-1]}/records", "w").close()
     print(type(asyncio.get_running_loop()).__module__)
     if "fail" in sys.argv:
         raise RuntimeError("unforeseen")
@@ -44,6 +47,17 @@ def run(tmp_path: Path, *arguments: str, **env: str) -> subprocess.CompletedProc
         timeout=60,
         check=False,
     )
+
+
+@pytest.mark.parametrize(("umask", "modes"), [(0o022, [0o750, 0o640]), (0o077, [0o700, 0o600])])
+def test_other_users_cannot_read_what_a_service_writes(tmp_path, umask, modes):
+    folder, before = tmp_path / "data", os.umask(umask)
+    try:
+        run(tmp_path, "write", str(folder))
+    finally:
+        os.umask(before)
+
+    assert [path.stat().st_mode & 0o777 for path in (folder, folder / "records")] == modes
 
 
 def test_a_service_runs_on_uvloop_where_it_is_installed(tmp_path: Path) -> None:

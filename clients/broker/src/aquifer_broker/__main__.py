@@ -20,6 +20,7 @@ with loading():
     from aquifer_core.text.escaping import one_line
     from aquifer_core.text.redaction import HIDDEN
     from aquifer_rpc.process.allocator import keep_freed_memory
+    from aquifer_rpc.process.private_files import keep_files_private
     from aquifer_rpc.process.supervised import SupervisedLoop
     from aquifer_rpc.process.workers import Heartbeat
     from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings, TelemetrySettings
@@ -58,6 +59,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         given = {key: vars(arguments)[key] for key in (READ_REPLICA_OF, REPLICA_TOPICS, WORKERS)}
         flags = (f"{key}={value}" for key, value in given.items() if value is not None)
         config = load_broker_config(arguments.properties, [*arguments.override, *flags])
+        keep_files_private()
         check_plugins(config)
         check_exposure(config)
         log = LogSettings(format=LogFormat(config.log_format), level=LogLevel(config.log_level))

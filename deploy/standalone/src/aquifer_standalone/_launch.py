@@ -70,7 +70,7 @@ def _die_with_parent(libc: ctypes.CDLL, parent: int) -> None:
 
 
 def main(arguments: list[str]) -> None:
-    """Change user if asked, tie the process to its parent, and exec the command."""
+    """Change user if asked, tie the process to its parent, and exec the command with a private umask."""
     parent, uid, gid, keep, separator, *command = arguments
     if separator != "--" or not command:
         raise SystemExit("usage: _launch.py PARENT UID GID KEEP -- COMMAND...")
@@ -82,6 +82,8 @@ def main(arguments: list[str]) -> None:
     elif int(uid) >= 0:
         os.setgid(int(gid))
         os.setuid(int(uid))
+    # The group is left out too, because all users of macOS share one.
+    os.umask(0o077)
     os.execv(command[0], command)
 
 

@@ -44,7 +44,7 @@ class ProcessRun:
     @classmethod
     async def spawn(cls, spec: ProcessSpec, log_file: Path) -> "ProcessRun":
         """Start the process in a new session, so that a terminal's Ctrl-C reaches the supervisor only."""
-        log_file.parent.mkdir(parents=True, exist_ok=True)
+        log_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         release_all(spec.ports)
         with log_file.open("ab") as log:
             process = await asyncio.create_subprocess_exec(

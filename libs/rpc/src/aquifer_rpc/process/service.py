@@ -21,6 +21,7 @@ from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_rpc.process.environment import is_in_environment, load_settings, suspicious_secrets
 from aquifer_rpc.process.gc_tuning import spare_what_was_loaded
 from aquifer_rpc.process.open_files import raise_open_files_limit
+from aquifer_rpc.process.private_files import keep_files_private
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.process.workers import Heartbeat, WorkerProcesses, shared_address
 from aquifer_rpc.server.protection import check_protection
@@ -69,6 +70,7 @@ def run_service(
             # The server checks this too, but only after the service has migrated or registered.
             check_protection(settings.grpc, prefix)
         keep_freed_memory()
+        keep_files_private()
         configure_logging(settings.log, name)
         raise_open_files_limit()
         for problem in suspicious_secrets(settings):
