@@ -17,7 +17,9 @@ from contract.remote_storage_manager import RemoteStorageManagerContract
 from fixtures.deployment.members import ROOT
 from fixtures.storage.minio_server import KMS_KEY
 from minio import MinioAdmin
+from minio.commonconfig import Filter, Tag
 from minio.credentials import StaticProvider
+from minio.lifecycleconfig import Expiration, LifecycleConfig, NoncurrentVersionExpiration, Rule
 from minio.versioningconfig import VersioningConfig
 
 PREFIX = "cluster-a/"
@@ -105,6 +107,44 @@ async def test_the_check_reports_versioning(opened, minio_server, bucket, restri
     async with opened(**restricted) as store:
         found = await findings(store)
     assert {name: each.outcome for name, each in found.items()} == {"versioning": Outcome.DEGRADED}
+
+
+async def result_of(name, store):
+    check = StoreCheck(store, store, STORE_CHECKS, clock=SystemClock(), key_prefix=PREFIX)
+    [result] = [each async for each in check.run([name]) if each.name == name]
+    return result
+
+
+async def test_the_documented_policy_shows_what_suspended_versioning_keeps(
+    opened, minio_server, bucket, restricted
+):
+    minio_server.client().set_bucket_versioning(bucket, VersioningConfig("Suspended"))
+    async with opened(**restricted) as store:
+        assert (await result_of("versioning", store)).keeping == ""
+
+
+async def test_the_check_fails_for_a_rule_that_expires_own_objects(
+    opened, minio_server, bucket, restricted
+):
+    expiring = {"expiration": Expiration(days=30)}
+    noncurrent = {"noncurrent_version_expiration": NoncurrentVersionExpiration(noncurrent_days=1)}
+    async with opened(**restricted) as store:
+        for status, chosen, action, outcome in (
+            ("Enabled", Filter(prefix=""), expiring, Outcome.FAILED),
+            ("Enabled", Filter(prefix=f"{PREFIX}wal/"), expiring, Outcome.FAILED),
+            ("Enabled", Filter(prefix=f"{PREFIX}orders"), expiring, Outcome.FAILED),
+            ("Enabled", Filter(prefix=f"{PREFIX}orders-{'i' * 22}/0/"), expiring, Outcome.FAILED),
+            ("Enabled", Filter(prefix=f"{PREFIX}access-logs/"), expiring, Outcome.OK),
+            ("Enabled", Filter(prefix="cluster-b/"), expiring, Outcome.OK),
+            ("Enabled", Filter(tag=Tag("kind", "scratch")), expiring, Outcome.OK),
+            ("Enabled", Filter(prefix=""), noncurrent, Outcome.OK),
+            ("Disabled", Filter(prefix=""), expiring, Outcome.OK),
+        ):
+            rule = Rule(status=status, rule_filter=chosen, rule_id="tidy", **action)
+            minio_server.client().set_bucket_lifecycle(bucket, LifecycleConfig([rule]))
+            result = await result_of("lifecycle", store)
+            assert (result.outcome, result.is_unverified) == (outcome, False), rule
+            assert ("'tidy' expires" in result.message) is (outcome is Outcome.FAILED)
 
 
 @pytest.mark.parametrize(

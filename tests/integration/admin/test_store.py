@@ -32,18 +32,19 @@ def admin(server: GrpcServer) -> AdminCommand:
     return AdminCommand(storage=f"127.0.0.1:{server.port}")
 
 
-async def test_a_store_that_does_everything_passes(settings: StorageSettings) -> None:
+async def test_a_usable_store_passes_and_what_it_hides_is_named(settings: StorageSettings) -> None:
     async with running_server(settings) as server:
         document = await admin(server).json("store", "check")
         assert document["ok"] is True
         assert document["failed"] == document["degraded"] == []
-        assert {each["outcome"] for each in document["checks"]} == {"ok"}
+        assert {each["outcome"] for each in document["checks"]} == {"ok", "unverified"}
+        assert "soft-delete" in document["unverified"]
         assert len(document["checks"]) > 10
         assert any("6 MiB" in each["message"] for each in document["checks"])
         shown = await admin(server).run("store", "check")
     assert shown.code == 0
     assert "conditional-put" in shown.out
-    assert "the store does everything" in shown.out
+    assert "the store can be used; not verified:" in shown.out
 
 
 async def test_deficient_store_sets_exit_code(

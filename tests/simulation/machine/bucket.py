@@ -67,6 +67,9 @@ class Store(BucketAccess):
     async def surcharges(self, _kept_key, _deleted_key):
         return {}
 
+    async def lifecycle_rules(self, _kept_key):
+        return ()
+
     async def upload_keys(self, prefix):
         for key, _ in list(self.bucket.uploads.values()):
             if key.startswith(prefix):

@@ -332,14 +332,71 @@ async def test_versions_are_found_after_versioning_was_switched_off():
     assert set(filter(found.get, found)) == {Surcharge.VERSIONING}
 
 
-async def s3_surcharges(*answers):
+async def asked_s3(ask, *answers):
     with scripted(*answers) as server:
         options = S3Options(endpoint=server.url, bucket="kafka", access_key="a", secret_key="s")
         store = S3ObjectStore(options)
         try:
-            return await store.surcharges("kept", "deleted")
+            return await ask(store)
         finally:
             await store.close()
+
+
+async def s3_surcharges(*answers):
+    return await asked_s3(lambda store: store.surcharges("kept", "deleted"), *answers)
+
+
+def transition(storage_class):
+    rule = f"<Status>Enabled</Status><Prefix>p/</Prefix><Transition><StorageClass>{storage_class}</StorageClass></Transition>"
+    return xml(f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>")
+
+
+@pytest.mark.parametrize(
+    ("headers", "answer", "prefixes"),
+    [
+        ({}, transition("DEEP_ARCHIVE"), ["p/"]),
+        ({}, transition("GLACIER_IR"), []),
+        ({}, (404, *xml("<Error><Code>NoSuchLifecycleConfiguration</Code></Error>")[1:]), []),
+        ({}, (403, {}, b""), None),
+        ({}, (501, *xml("<Error><Code>NotImplemented</Code></Error>")[1:]), None),
+        ({}, xml("<ListBucketResult/>"), None),
+        ({}, xml("<LifecycleConfiguration><Rule><Action/></Rule></LifecycleConfiguration>"), None),
+        ({"x-amz-expiration": 'rule-id="tidy"'}, (403, {}, b""), [""]),
+    ],
+)
+async def test_s3s_lifecycle_rules_are_found_or_unknown(headers, answer, prefixes):
+    rules = await asked_s3(lambda store: store.lifecycle_rules("kept"), (200, headers, b""), answer)
+    assert (rules and [rule.prefix for rule in rules]) == prefixes
+
+
+async def test_googles_lifecycle_rules_are_found_and_azures_are_unknown():
+    async def rules(options, answer):
+        with scripted(answer) as server:
+            async with cloud_store(options(server.url)) as store:
+                return await store.lifecycle_rules("kept")
+
+    conditions = (
+        {"age": 30},
+        {"age": 30, "isLive": True, "matchesPrefix": ["a/", "b/"]},
+        {"age": 1, "isLive": False},
+        {"numNewerVersions": 1},
+        {"daysSinceNoncurrentTime": 1},
+    )
+    listed = [{"action": {"type": "Delete"}, "condition": each} for each in conditions]
+    colder = {"type": "SetStorageClass", "storageClass": "ARCHIVE"}
+    listed.append({"action": colder, "condition": {"age": 30}})
+    found = await rules(gcs, document(lifecycle={"rule": listed}))
+    assert [rule.prefix for rule in found] == ["", "a/", "b/"]
+    assert await rules(gcs, document()) == []
+    assert await rules(gcs, (403, JSON, b"{}")) is None
+    assert await rules(azure, OK) is None
+
+
+async def test_versions_that_may_not_be_listed_are_unknown():
+    status = xml("<V><Status>Suspended</Status></V>")
+    assert (await s3_surcharges((200, {}, b""), status, (403, {}, b"")))[
+        Surcharge.VERSIONING
+    ] is None
 
 
 async def test_s3s_costly_settings_are_found_in_headers_or_rules():

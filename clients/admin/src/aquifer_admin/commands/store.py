@@ -29,7 +29,7 @@ _WITHOUT = {
 
 _CHECK = (
     Column(key="check", header="CHECK"),
-    Column(key="outcome", header="OUTCOME", bad=lambda outcome: outcome != "ok"),
+    Column(key="outcome", header="OUTCOME", bad=lambda outcome: outcome in ("failed", "degraded")),
     Column(key="duration_ms", header="TIME", show=as_duration, justify="right"),
     Column(key="message", header="FOUND", wraps=True),
 )
@@ -121,7 +121,7 @@ async def check(session: Session) -> Report:
     """Test the object store for compatibility; exits with 1 if it cannot be used.
 
     Covers read-after-write, ranges, checksums, large requests, long keys, multipart uploads, listings,
-    deletion, conditional writes, clock skew, and settings that multiply the cost of WAL files.
+    deletion, conditional writes, clock skew, lifecycle rules, and settings that multiply the cost of WAL files.
     Writes and deletes a few objects under .aquifer-check/.
     """
     checks = session.storage.check_store.within(session.options.timeout_s + _SUITE_S)
@@ -133,18 +133,23 @@ async def check(session: Session) -> Report:
                 results.append(result)
                 progress.update(bar, completed=result.number, total=result.total)
     rows = list(map(documents.store_check, results))
-    failed = [row["check"] for row in rows if row["outcome"] == "failed"]
-    degraded = [row["check"] for row in rows if row["outcome"] == "degraded"]
+    failed, degraded, unverified = (
+        [row["check"] for row in rows if row["outcome"] == outcome]
+        for outcome in ("failed", "degraded", "unverified")
+    )
+    document = {"ok": not failed, "failed": failed, "degraded": degraded, "unverified": unverified}
     return Report(
-        document={"ok": not failed, "failed": failed, "degraded": degraded, "checks": rows},
-        body=table("Store", _CHECK, rows, caption=_verdict(failed, degraded)),
+        document=document | {"checks": rows},
+        body=table("Store", _CHECK, rows, caption=_verdict(failed, degraded, unverified)),
         exit_code=int(bool(failed)),
     )
 
 
-def _verdict(failed: list[str], degraded: list[str]) -> str:
+def _verdict(failed: list[str], degraded: list[str], unverified: list[str]) -> str:
     if failed:
         return f"the store cannot be used: {', '.join(failed)}"
-    if degraded:
-        return f"the store can be used, with warnings: {', '.join(degraded)}"
-    return "the store does everything"
+    if not (degraded or unverified):
+        return "the store does everything"
+    warnings = f", with warnings: {', '.join(degraded)}" if degraded else ""
+    unknown = f"; not verified: {', '.join(unverified)}" if unverified else ""
+    return f"the store can be used{warnings}{unknown}"

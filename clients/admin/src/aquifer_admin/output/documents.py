@@ -74,9 +74,10 @@ def segment_event(event: SegmentEvent) -> Document:
 
 def store_check(result: storage_pb2.CheckStoreResponse) -> Document:
     """One check of the object store."""
+    outcome = enum_name(storage_pb2.CheckOutcome, result.outcome, "CHECK_OUTCOME_").lower()
     return {
         "check": result.name,
-        "outcome": enum_name(storage_pb2.CheckOutcome, result.outcome, "CHECK_OUTCOME_").lower(),
+        "outcome": "unverified" if result.is_unverified else outcome,
         "message": result.message,
         "duration_ms": result.duration_ms,
     }

@@ -26,7 +26,13 @@ from aquifer_rpc.process.durability import flush_to_disk
 from aquifer_storage.adapters.long_keys import join_key, split_key
 from aquifer_storage.adapters.request_record import RequestTotals
 from aquifer_storage.adapters.worker_threads import WorkerThreads
-from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Surcharges, Written
+from aquifer_storage.domain.ports import (
+    LifecycleRule,
+    ObjectInfo,
+    ObjectUpload,
+    Surcharges,
+    Written,
+)
 
 _T = TypeVar("_T")
 
@@ -147,6 +153,10 @@ class FilesystemObjectStore:
     async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
         """A directory has none."""
         return {}
+
+    async def lifecycle_rules(self, kept_key: str) -> Sequence[LifecycleRule]:
+        """A directory has none."""
+        return ()
 
     async def refuses_damage(self, key: str) -> bool:
         """Always true: there is no network transfer to corrupt."""

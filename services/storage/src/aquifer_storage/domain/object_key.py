@@ -13,12 +13,15 @@ INDEXES_SUFFIX: Final = ".indexes"
 MANIFEST_SUFFIX: Final = ".manifest"
 INTERNAL_FOLDER: Final = "_aquifer/"
 """Holds Aquifer's objects that belong to no segment, below the key prefix."""
+WAL_FOLDER: Final = "wal/"
 
 # Kafka's rule for topic names, which also keeps path separators out of keys.
 _TOPIC: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
+_MAX_TOPIC_LENGTH: Final = 249
 _ID_LENGTH: Final = 22
-_BASE: Final = r"[a-zA-Z0-9._-]{1,249}-[a-zA-Z0-9_-]{22}/[0-9]+/[0-9]{20}-[a-zA-Z0-9_-]{22}"
+_TOPIC_FOLDER: Final = r"[a-zA-Z0-9._-]{1,249}-[a-zA-Z0-9_-]{22}/"
+_BASE: Final = _TOPIC_FOLDER + r"[0-9]+/[0-9]{20}-[a-zA-Z0-9_-]{22}"
 _LOG: Final = re.compile(rf"{_BASE}\.log")
 _ANY: Final = re.compile(rf"({_BASE})\.(?:log|indexes|manifest)")
 
@@ -107,3 +110,12 @@ def keys_of_base(base: str) -> SegmentKeys:
 def keys_of_manifest(manifest_key: str) -> SegmentKeys:
     """Return the keys of the segment that a manifest's key belongs to."""
     return keys_of_base(manifest_key.removesuffix(MANIFEST_SUFFIX))
+
+
+def may_begin_key(start: str) -> bool:
+    """Whether the key of a segment, a WAL file or an internal object can begin like this, below the store's prefix."""
+    first, slash, _ = start.partition("/")
+    # A key that is too long for the store is split inside the topic's folder.
+    if not slash or len(first) > _MAX_TOPIC_LENGTH:
+        return True
+    return start.startswith((WAL_FOLDER, INTERNAL_FOLDER)) or bool(re.match(_TOPIC_FOLDER, start))

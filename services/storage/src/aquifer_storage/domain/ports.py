@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
-from typing import Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import KafkaUuid
@@ -187,6 +187,13 @@ Surcharges = Mapping[Surcharge, str | None]
 """A description of each setting that is on, and None for each that cannot be read. The others are off."""
 
 
+class LifecycleRule(NamedTuple):
+    """A rule of the bucket that deletes the current objects below a prefix, or makes them unreadable."""
+
+    description: str
+    prefix: str
+
+
 class TestedStore(StoreClock, Protocol):
     """Store operations that only checks use."""
 
@@ -195,6 +202,9 @@ class TestedStore(StoreClock, Protocol):
 
     async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
         """What the bucket's settings, a new object and one that was just deleted reveal."""
+
+    async def lifecycle_rules(self, kept_key: str) -> Sequence[LifecycleRule] | None:
+        """The rules that the bucket's settings or a new object reveal; None if there may be others."""
 
     async def refuses_damage(self, key: str) -> bool:
         """Whether the store rejects a corrupt upload; if not, the object is written."""

@@ -984,6 +984,7 @@ class CheckStoreResponse(_message.Message):
     NUMBER_FIELD_NUMBER: _builtins.int
     TOTAL_FIELD_NUMBER: _builtins.int
     KEEPING_FIELD_NUMBER: _builtins.int
+    IS_UNVERIFIED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name of the check, for example `conditional-put`."""
     outcome: Global___CheckOutcome.ValueType
@@ -1000,6 +1001,8 @@ class CheckStoreResponse(_message.Message):
     """How the setting that `versioning`, `soft-delete`, `object-lock` or `replication` reads keeps deleted objects; empty if it does not.
     Unset if that is unknown, and for other checks.
     """
+    is_unverified: _builtins.bool
+    """The check could not read its setting. The outcome is then `CHECK_OUTCOME_OK`."""
     def __init__(
         self,
         *,
@@ -1010,10 +1013,11 @@ class CheckStoreResponse(_message.Message):
         number: _builtins.int = ...,
         total: _builtins.int = ...,
         keeping: _builtins.str | None = ...,
+        is_unverified: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_keeping", b"_keeping", "keeping", b"keeping"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keeping", b"_keeping", "duration_ms", b"duration_ms", "keeping", b"keeping", "message", b"message", "name", b"name", "number", b"number", "outcome", b"outcome", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keeping", b"_keeping", "duration_ms", b"duration_ms", "is_unverified", b"is_unverified", "keeping", b"keeping", "message", b"message", "name", b"name", "number", b"number", "outcome", b"outcome", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__keeping: _TypeAlias = _typing.Literal["keeping"]  # noqa: Y015
     _WhichOneofArgType__keeping: _TypeAlias = _typing.Literal["_keeping", b"_keeping"]  # noqa: Y015

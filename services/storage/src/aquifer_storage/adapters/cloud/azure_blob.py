@@ -126,6 +126,9 @@ class AzureClient(CloudClient):
     def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
         return azure_surcharges(self._account, self._library, kept_key, deleted_key)
 
+    def lifecycle_rules(self) -> None:
+        """Returns None, because only Azure's management API shows the rules."""
+
     def check(self) -> None:
         """Creates the container if configured to."""
         try:

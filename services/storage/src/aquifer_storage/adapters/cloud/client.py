@@ -15,7 +15,7 @@ from aquifer_storage.adapters.cloud.options import CloudOptions
 from aquifer_storage.adapters.s3.client import release, unasked
 from aquifer_storage.adapters.s3.hedging import ResponseTimer
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
-from aquifer_storage.domain.ports import ObjectInfo, Surcharges
+from aquifer_storage.domain.ports import LifecycleRule, ObjectInfo, Surcharges
 
 if TYPE_CHECKING:
     from requests import Response
@@ -92,6 +92,10 @@ class CloudClient(ABC):
 
     @abstractmethod
     def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
+        """See `domain.ports.TestedStore`."""
+
+    @abstractmethod
+    def lifecycle_rules(self) -> Sequence[LifecycleRule] | None:
         """See `domain.ports.TestedStore`."""
 
     @abstractmethod

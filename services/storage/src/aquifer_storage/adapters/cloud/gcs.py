@@ -30,12 +30,12 @@ from aquifer_storage.adapters.cloud.client import (
     ObjectsPage,
 )
 from aquifer_storage.adapters.cloud.gcs_batch import BATCH_TYPE, deletions, gone
-from aquifer_storage.adapters.cloud.gcs_surcharges import gcs_surcharges
+from aquifer_storage.adapters.cloud.gcs_surcharges import gcs_lifecycle_rules, gcs_surcharges
 from aquifer_storage.adapters.cloud.gcs_tokens import RenewedToken
 from aquifer_storage.adapters.cloud.options import GcsOptions
 from aquifer_storage.adapters.cloud.session import configure_session, token_session
 from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
-from aquifer_storage.domain.ports import ObjectInfo, Surcharges
+from aquifer_storage.domain.ports import LifecycleRule, ObjectInfo, Surcharges
 
 _ENDPOINT: Final = "https://storage.googleapis.com"
 _SCOPES: Final = ("https://www.googleapis.com/auth/devstorage.read_write",)
@@ -169,6 +169,9 @@ class GcsClient(CloudClient):
 
     def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
         return gcs_surcharges(self._bucket, kept_key, deleted_key, self._once)
+
+    def lifecycle_rules(self) -> Sequence[LifecycleRule] | None:
+        return gcs_lifecycle_rules(self._bucket, self._once)
 
     def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
         """A 404 that does not name the object counts as "not found" only if the bucket can be listed."""

@@ -1,4 +1,4 @@
-"""The costly settings of a bucket of Google Cloud Storage."""
+"""The costly settings and the lifecycle rules of a bucket of Google Cloud Storage."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -7,10 +7,14 @@ from google.api_core.exceptions import ClientError
 from google.cloud.storage import Blob, Bucket
 
 from aquifer_storage.domain.maintenance.store_check import FOLDER
-from aquifer_storage.domain.ports import Surcharge, Surcharges
+from aquifer_storage.domain.ports import LifecycleRule, Surcharge, Surcharges
 
 _WITH_MINIMUM_DURATION: Final = frozenset({"NEARLINE", "COLDLINE", "ARCHIVE"})
 _REPLICATED: Final = frozenset({"dual-region", "multi-region"})
+# Aquifer's current objects meet none of these conditions.
+_OF_OTHER_OBJECTS: Final = frozenset(
+    {"daysSinceNoncurrentTime", "noncurrentTimeBefore", "daysSinceCustomTime", "customTimeBefore"}
+)
 
 
 def gcs_surcharges(
@@ -37,6 +41,25 @@ def gcs_surcharges(
                 "the bucket has versions from the time when versioning was enabled"
             )
     return found
+
+
+def gcs_lifecycle_rules(bucket: Bucket, once: Mapping[str, Any]) -> list[LifecycleRule] | None:
+    """Finds the rules that delete current objects; None if the role may not read them. Every storage class is readable at once."""
+    settings = Bucket(bucket.client, bucket.name)
+    try:
+        settings.reload(**once)
+    except ClientError:
+        return None
+    conditions = (
+        rule["condition"] for rule in settings.lifecycle_rules if rule["action"]["type"] == "Delete"
+    )
+    return [
+        LifecycleRule(f"a lifecycle rule deletes objects with the condition {condition}", prefix)
+        for condition in conditions
+        if condition.get("isLive", True) and not condition.get("numNewerVersions")
+        if _OF_OTHER_OBJECTS.isdisjoint(condition)
+        for prefix in condition.get("matchesPrefix") or [""]
+    ]
 
 
 def _of_bucket(bucket: Bucket, once: Mapping[str, Any]) -> Surcharges:

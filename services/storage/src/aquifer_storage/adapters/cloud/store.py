@@ -1,6 +1,6 @@
 """Objects in a bucket of Google Cloud Storage or a container of Azure Blob Storage."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final, TypeVar
 
 from aquifer_core.errors import InvalidConfigurationError, RemoteResourceNotFoundError
@@ -12,7 +12,13 @@ from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
 from aquifer_storage.adapters.cloud.uploads import CloudUploads
 from aquifer_storage.adapters.http_store import HttpObjectStore
 from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
-from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Surcharges, Written
+from aquifer_storage.domain.ports import (
+    LifecycleRule,
+    ObjectInfo,
+    ObjectUpload,
+    Surcharges,
+    Written,
+)
 
 PAGE_OBJECTS: Final = 1000
 
@@ -114,6 +120,9 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
         return await self.request(
             "head_object", kept_key, lambda client: client.surcharges(kept_key, deleted_key)
         )
+
+    async def lifecycle_rules(self, kept_key: str) -> Sequence[LifecycleRule] | None:
+        return await self.request("head_object", kept_key, lambda client: client.lifecycle_rules())
 
     async def refuses_damage(self, key: str) -> bool:
         return await self.request("put_object", key, lambda client: client.refuses_damage(key))

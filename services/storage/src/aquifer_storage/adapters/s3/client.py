@@ -32,12 +32,12 @@ from aquifer_storage.adapters.s3.endpoint import (
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
 from aquifer_storage.adapters.s3.hedging import ResponseTimer
-from aquifer_storage.adapters.s3.surcharges import s3_surcharges
+from aquifer_storage.adapters.s3.surcharges import s3_lifecycle_rules, s3_surcharges
 from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedCas
 from aquifer_storage.adapters.s3.writes import SSE_HEADER, STAMP, CheckedWrites
 from aquifer_storage.domain.maintenance.store_check import FOLDER
 from aquifer_storage.domain.maintenance.store_check import FOLDER as CHECK_FOLDER
-from aquifer_storage.domain.ports import Surcharges
+from aquifer_storage.domain.ports import LifecycleRule, Surcharges
 
 PAGE_OBJECTS: Final = 1000
 _NEVER_MS: Final = 1 << 62
@@ -273,6 +273,10 @@ class S3Client(CheckedWrites):
     def surcharges(self, key: str) -> Surcharges:
         """The costly settings of the bucket, given a new object."""
         return s3_surcharges(self, self._head(key).headers, key.rpartition(FOLDER)[0])
+
+    def lifecycle_rules(self, key: str) -> Sequence[LifecycleRule] | None:
+        """The bucket's rules that expire or archive current objects, given a new object."""
+        return s3_lifecycle_rules(self, self._head(key).headers)
 
     def remove(self, key: str) -> None:
         self.remove_object(self.bucket, self.stored_key(key))

@@ -1,7 +1,7 @@
 """Objects in a bucket of an S3 store."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final, TypeVar
 
 import structlog
@@ -24,7 +24,13 @@ from aquifer_storage.adapters.s3.errors import (
     translated,
 )
 from aquifer_storage.adapters.s3.uploads import S3Upload, upload_keys
-from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Surcharges, Written
+from aquifer_storage.domain.ports import (
+    LifecycleRule,
+    ObjectInfo,
+    ObjectUpload,
+    Surcharges,
+    Written,
+)
 
 logger = structlog.get_logger(__name__)
 
@@ -222,6 +228,11 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
     async def surcharges(self, kept_key: str, deleted_key: str) -> Surcharges:
         return await self.request(
             "head_object", kept_key, lambda client: client.surcharges(kept_key)
+        )
+
+    async def lifecycle_rules(self, kept_key: str) -> Sequence[LifecycleRule] | None:
+        return await self.request(
+            "head_object", kept_key, lambda client: client.lifecycle_rules(kept_key)
         )
 
     async def refuses_damage(self, key: str) -> bool:

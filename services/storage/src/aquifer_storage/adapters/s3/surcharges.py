@@ -1,18 +1,19 @@
-"""The costly settings of an S3 bucket."""
+"""The costly settings and the lifecycle rules of an S3 bucket."""
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Final
 from xml.etree import ElementTree
 
 from minio.error import MinioException, S3Error
 
 from aquifer_storage.adapters.s3.minio_internals import BucketRequests
-from aquifer_storage.domain.ports import Surcharge, Surcharges
+from aquifer_storage.domain.ports import LifecycleRule, Surcharge, Surcharges
 
 _WITH_MINIMUM_DURATION: Final = frozenset(
     {"STANDARD_IA", "ONEZONE_IA", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE"}
     | {"NEARLINE", "COLDLINE", "ARCHIVE"}  # Google's, through its S3 API
 )
+_UNREADABLE_CLASSES: Final = frozenset({"GLACIER", "DEEP_ARCHIVE"})
 
 
 def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str], prefix: str) -> Surcharges:
@@ -41,15 +42,52 @@ def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str], prefix: str) 
     return found
 
 
+def s3_lifecycle_rules(
+    bucket: BucketRequests, head: Mapping[str, str]
+) -> list[LifecycleRule] | None:
+    """Finds the rules that expire or archive current objects; None if that is unknown.
+
+    The headers of a new object show a rule that expires it even to credentials that may not read the rules.
+    """
+    # A store that does not implement the request may have rules in an API of its own.
+    document = _configuration(bucket, "lifecycle", absent=(404,))
+    if document is not None and "lifecycle" in document.tag.rpartition("}")[2].lower():
+        rules = document.findall("{*}Rule")
+        # Google's rules have another format, without a status.
+        if all(rule.findtext("{*}Status") for rule in rules):
+            return list(filter(None, map(_lifecycle_rule, rules)))
+    if expiry := head.get("x-amz-expiration"):
+        return [LifecycleRule(f"a lifecycle rule expires new objects ({expiry})", "")]
+    return None
+
+
+def _lifecycle_rule(rule: ElementTree.Element) -> LifecycleRule | None:
+    # Aquifer's objects have no tags.
+    if rule.findtext("{*}Status") != "Enabled" or rule.findtext(".//{*}Tag/{*}Key"):
+        return None
+    classes = {kind.text for kind in rule.iterfind("{*}Transition/{*}StorageClass")}
+    if rule.findtext("{*}Expiration/{*}Days") or rule.findtext("{*}Expiration/{*}Date"):
+        effect = "expires"
+    elif classes & _UNREADABLE_CLASSES:
+        effect = "archives"
+    else:
+        return None
+    return LifecycleRule(
+        f"the lifecycle rule {rule.findtext('{*}ID', '')!r} {effect} current objects",
+        "".join(prefix.text or "" for prefix in rule.iterfind(".//{*}Prefix")),
+    )
+
+
 def _earlier_versions(bucket: BucketRequests, prefix: str) -> str | None:
     """Describes what suspended versioning still keeps; None if that is unknown. Deleting an object from before only hides its version."""
     if (status := _configuration(bucket, "versioning")) is None:
         return None
     if not status.findtext("{*}Status"):
         return ""
-    listed = _configuration(bucket, "versions", prefix=prefix)
-    is_whole = listed is not None and listed.findtext("{*}IsTruncated") == "false"
-    ids = () if listed is None else listed.iterfind("{*}Version/{*}VersionId")
+    if (listed := _configuration(bucket, "versions", absent=(), prefix=prefix)) is None:
+        return None
+    is_whole = listed.findtext("{*}IsTruncated") == "false"
+    ids = listed.iterfind("{*}Version/{*}VersionId")
     if is_whole and all(each.text == "null" for each in ids):
         return ""
     return "the bucket's versioning is only suspended, which keeps the versions that were written before"
@@ -67,12 +105,13 @@ def _invisible(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
     return () if head.get("server") == "AmazonS3" else (Surcharge.SOFT_DELETE,)
 
 
-def _configuration(bucket: BucketRequests, name: str, **query: str) -> ElementTree.Element | None:
-    """Reads one of the bucket's configuration documents. It is empty if the bucket has none, and None if it cannot be read."""
+def _configuration(
+    bucket: BucketRequests, name: str, *, absent: Container[int] = (404, 501), **query: str
+) -> ElementTree.Element | None:
+    """Reads one of the bucket's configuration documents. It is empty if the status is among `absent`, and None if it cannot be read."""
     try:
         return ElementTree.fromstring(bucket.send("GET", None, query={name: "", **query}).data)
     except S3Error as error:
-        is_absent = error.response.status in (404, 501)
-        return ElementTree.Element(name) if is_absent else None
+        return ElementTree.Element(name) if error.response.status in absent else None
     except (MinioException, ElementTree.ParseError):
         return None

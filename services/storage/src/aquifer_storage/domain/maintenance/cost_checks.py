@@ -7,7 +7,12 @@ from typing import Final
 
 from aquifer_core.errors import AquiferError
 
-from aquifer_storage.domain.maintenance.store_check import Check, CheckContext, CheckFailedError
+from aquifer_storage.domain.maintenance.store_check import (
+    Check,
+    CheckContext,
+    CheckFailedError,
+    UnverifiedError,
+)
 from aquifer_storage.domain.ports import Surcharge, Surcharges
 
 _TIMED_PUTS: Final = 7
@@ -53,7 +58,9 @@ async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str
     if found:
         raise CheckFailedError(found)
     if found is None:
-        return f"not verified: the back end or its credentials cannot read the setting; make sure that there is no {name}"
+        raise UnverifiedError(
+            f"the back end or its credentials cannot read the setting; make sure that there is no {name}"
+        )
     return f"no {name} was found"
 
 

@@ -37,6 +37,7 @@ class CheckResult:
 
     Attributes:
         keeping: how the checked setting keeps deleted objects; empty if it does not, and None if that is unknown or was not checked.
+        is_unverified: the check could not read its setting. The outcome is then OK.
     """
 
     name: str
@@ -46,10 +47,15 @@ class CheckResult:
     number: int
     total: int
     keeping: str | None = None
+    is_unverified: bool = False
 
 
 class CheckFailedError(Exception):
     """The store failed a check; the message describes its behaviour."""
+
+
+class UnverifiedError(Exception):
+    """A check cannot read its setting; the message says what to verify by other means."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +95,7 @@ class Check:
 
     Attributes:
         name: stable identifier.
-        run: returns what was found, or raises `CheckFailedError`.
+        run: returns what was found, or raises `CheckFailedError` or `UnverifiedError`.
         without: the consequence of lacking the feature; None if it is required.
         on_failure: consequence or remedy, added when the check fails.
         deadlines: how many times the usual deadline it may take.
@@ -155,10 +161,12 @@ class StoreCheck:
     ) -> CheckResult:
         deadline_s = check.deadlines * self.deadline_s
         began_s = self.clock.monotonic_s()
-        outcome = Outcome.OK
+        outcome, is_unverified = Outcome.OK, False
         try:
             async with asyncio.timeout(deadline_s):
                 message = await check.run(context)
+        except UnverifiedError as error:
+            message, is_unverified = f"not verified: {error}", True
         except TimeoutError:
             message = f"timed out after {deadline_s:.0f} s"
             outcome = Outcome.FAILED
@@ -176,6 +184,7 @@ class StoreCheck:
             duration_ms=int((self.clock.monotonic_s() - began_s) * 1000),
             number=number,
             total=total,
+            is_unverified=is_unverified,
             keeping=context.surcharges[0].get(check.keeps, "")
             if check.keeps and context.surcharges
             else None,

@@ -10,8 +10,13 @@ from typing import Final
 from aquifer_core.errors import RemoteResourceNotFoundError
 
 from aquifer_storage.domain.maintenance.cost_checks import COST_CHECKS
-from aquifer_storage.domain.maintenance.store_check import Check, CheckContext, CheckFailedError
-from aquifer_storage.domain.object_key import ObjectKeys
+from aquifer_storage.domain.maintenance.store_check import (
+    Check,
+    CheckContext,
+    CheckFailedError,
+    UnverifiedError,
+)
+from aquifer_storage.domain.object_key import ObjectKeys, may_begin_key
 from aquifer_storage.domain.ports import PagedStore, Written
 from aquifer_storage.domain.write.upload_claims import UploadClaims
 
@@ -95,6 +100,28 @@ async def _checksums(context: CheckContext) -> str:
             f"wrote {size} bytes and read back {len(found)} different bytes",
         )
     return "bodies of 0 bytes to 3 MiB read back with the same SHA-256"
+
+
+async def _lifecycle(context: CheckContext) -> str:
+    """Looks for rules with which the store would lose objects by itself."""
+    await context.objects.put(key := context.key("o"), b"1")
+    if (rules := await context.tested.lifecycle_rules(key)) is None:
+        raise UnverifiedError(
+            "the back end or its credentials cannot read the lifecycle rules;"
+            " make sure that none expires or archives current objects"
+        )
+    own = context.key_prefix
+    found = dict.fromkeys(
+        rule.description
+        for rule in rules
+        if own.startswith(rule.prefix)
+        or (rule.prefix.startswith(own) and may_begin_key(rule.prefix.removeprefix(own)))
+    )
+    _expect(
+        not found,
+        f"{', and '.join(found)}, so records would be lost; remove the rule, or limit it to other prefixes",
+    )
+    return "no lifecycle rule expires or archives Aquifer's objects"
 
 
 async def _create(context: CheckContext) -> str:
@@ -412,6 +439,7 @@ STORE_CHECKS: Final = (
         run=_deletion,
         on_failure="deleting a segment cannot finish: let the credentials delete objects and, on S3, list multipart uploads",
     ),
+    Check(name="lifecycle", run=_lifecycle),
     *COST_CHECKS,
     Check(
         name="clock",

@@ -7,6 +7,8 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.formats.batches.checksum import crc32c
 
+from aquifer_storage.domain.object_key import WAL_FOLDER
+
 _CLUSTER_ID: Final = re.compile(r"[\w-]{1,128}", re.ASCII)
 _SHARDS: Final = 16
 
@@ -25,7 +27,7 @@ class WalKeys:
     """Maps addresses to keys and back."""
 
     def __init__(self, key_prefix: str) -> None:
-        self.root = f"{key_prefix}wal/v1/"
+        self.root = f"{key_prefix}{WAL_FOLDER}v1/"
 
     def of_cluster(self, cluster_id: str) -> str:
         """The prefix of a cluster's files."""
