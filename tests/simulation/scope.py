@@ -28,12 +28,12 @@ LEFT_OUT = {
     "They change who may do what, and no record or offset. The simulation has no TLS or logins.": """
         users create, users delete, acls create, acls delete, quotas create, quotas delete,
         DELETE_ACLS, ALTER_CLIENT_QUOTAS, ALTER_USER_SCRAM_CREDENTIALS""",
-    "The rules search the bucket for the bytes of records, so it is not encrypted.": "segments rewrap, keys rewrap",
+    "The rules search the bucket for the bytes of records, so it is not encrypted.": "keys rewrap",
     "They need Kafka's metadata topic, and librdkafka's threads.": "metadata import, metadata export",
     "Each simulated cluster has one store, which is its own and has no S3 protocol to check.": "store adopt, store share, store check",
     "It only writes local files, and the simulation has no TLS.": "secure",
     "It only dismisses a finding.": "services forget",
-    "It only names `trash restore`.": "topics restore",
+    "They only name `trash restore` and `keys rewrap`.": "topics restore, segments rewrap",
     "The consumers of the simulated read replicas have no group.": "groups copy",
     "Its only change, --release, gives up a topic that no database knows. No event leaves one.": "wal",
     "A simulated command makes the same change in the metadata service.": """

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
-from aquifer.common.v1 import segment_pb2
+from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as manager_grpc
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
@@ -89,6 +89,17 @@ class Troubled(_Cluster, _Manager, _Metadata, _Storage):
     async def VerifySegment(self, request: Any, context: Any) -> AsyncIterator[Any]:
         self._meet(request.metadata.segment_id.topic_id_partition.partition)
         yield storage_pb2.VerifySegmentResponse(verified_bytes=10, total_bytes=10, done=True)
+
+    async def GetCapabilities(self, request: Any, context: Any) -> Any:
+        return storage_pb2.GetCapabilitiesResponse(active_key_id="b")
+
+    async def ListStoredSegments(self, request: Any, context: Any) -> AsyncIterator[Any]:
+        for number in range(3):
+            where = {"topic_id": TOPIC_ID, "topic": "orders", "partition": number}
+            segment = _segment(partition_pb2.TopicIdPartition(**where))
+            yield storage_pb2.ListStoredSegmentsResponse(
+                segment={"metadata": segment, "key_id": "a"}
+            )
 
     async def RewrapSegment(self, request: Any, context: Any) -> Any:
         self._meet(request.metadata.segment_id.topic_id_partition.partition)
@@ -183,7 +194,7 @@ async def test_interrupted_verification_reports_its_results() -> None:
 
 WHOLE_TOPIC = {
     "verify": ("segments", "verify", "--topic", "orders"),
-    "rewrap": ("segments", "rewrap", "orders"),
+    "rewrap": ("keys", "rewrap", "a"),
     "warm": ("segments", "warm", *IDS),
 }
 
@@ -224,6 +235,14 @@ async def test_a_segment_that_the_store_has_lost_is_a_failure(command: str) -> N
         outcome = await admin.run(*WHOLE_TOPIC[command], "--json")
     document = outcome.document
     assert (outcome.code, document["ok"], document["deleted"]) == (1, False, [])
+
+
+async def test_rewrapping_one_topic_is_refused_with_the_command_that_retires_a_key() -> None:
+    service = Troubled(InternalError("never met"))
+    async with serving(service) as admin:
+        outcome = await admin.run("segments", "rewrap", "orders")
+    assert (outcome.code, service.asked) == (1, set())
+    assert "aquifer keys rewrap KEY" in outcome.err
 
 
 async def test_status_without_manager_shows_unknown_not_zero() -> None:

@@ -42,6 +42,8 @@ from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.metadata.postgres import new_database
 from fixtures.polling import eventually
+from fixtures.stack.admin_command import AdminCommand
+from fixtures.storage.key_rings import new_key_ring
 from sqlalchemy import event
 
 STORAGE = Replica("storage", "storage at a:1", "a", ("a:1",))
@@ -309,6 +311,42 @@ async def test_the_plugin_s_cuts_show_too(site):
         return "broker 7 of Apache Kafka cluster c cannot reach storage at" in str(found)
 
     await eventually(is_named)
+
+
+async def test_a_key_is_free_only_if_every_storage_replica_is_seen_without_it(site, sql, tmp_path):
+    def storage(ring):
+        return running_storage(
+            StorageSettings(
+                backend="filesystem",
+                filesystem={"root": tmp_path / "store"},
+                metadata={"endpoints": site.metadata},
+                encryption={"key_ring_file": ring.path},
+            )
+        )
+
+    async def usage(**changes):
+        outcome = await replace(admin, **changes).run("keys", "usage", "old", "--json")
+        return outcome.code, outcome.document["needed"]
+
+    def until_running(count):
+        query = "SELECT 1 FROM process WHERE service = 'storage' AND state = %s"
+        return eventually(lambda: len(sql(query, [RUNNING]).fetchall()) == count)
+
+    async with storage(new_key_ring(tmp_path / "rotated", "new")) as named:
+        admin = AdminCommand(metadata=site.metadata, storage=f"127.0.0.1:{named.port}")
+        async with storage(new_key_ring(tmp_path / "forgotten", "old")):
+            await until_running(2)
+            assert await usage() == (1, True)
+            assert "is still active" in (await admin.run("keys", "rewrap", "old")).err
+        assert await usage() == (0, False)
+        assert await usage(metadata=CLOSED_ADDRESS) == (1, None)
+
+        far = pb.ServiceReplica(service="storage", addresses=["127.0.0.1:1"], host="far")
+        far.name, far.state = "storage at 127.0.0.1:1", RUNNING
+        request = pb.ReportProcessRequest(process_id=1, replica=far)
+        await call_unary(RosterServiceStub(site.channel).ReportProcess, request)
+        await until_running(2)
+        assert await usage() == (1, None)
 
 
 async def test_services_announce_their_start_and_their_stop(site, sql, tmp_path):

@@ -226,18 +226,18 @@ async def test_data_keys_are_rewrapped_with_the_active_key(admin_suite: AdminSui
     kept = (ring.path.parent / "a.key").read_bytes()
     ring.put("b")
     ring.remove("a", active="b")
-    refused = await admin.run("segments", "rewrap", "orders", "--json")
+    refused = await admin.run("keys", "rewrap", "a", "--json")
     assert refused.code == 1
     assert not refused.document["ok"]
     assert all("'a'" in row["error"] for row in refused.document["segments"])
 
     ring.put("a", kept)
     ring.activate("b")
-    done = await admin.json("segments", "rewrap", "orders")
+    done = await admin.json("keys", "rewrap", "a")
     assert (done["ok"], done["rewrapped"]) == (True, 3)
     assert {(row["previous_key_id"], row["key_id"]) for row in done["segments"]} == {("a", "b")}
     ring.remove("a", active="b")
-    again = await admin.json("segments", "rewrap", "orders", "--partition", "0")
+    again = await admin.json("keys", "rewrap", "a")
     assert (again["ok"], again["rewrapped"]) == (True, 0)
     described = await admin.json("segments", "describe", rows[0]["segment_id"])
     assert described["stored"]["key_id"] == "b"

@@ -31,7 +31,7 @@ async def usage(
 ) -> Report:
     """Count what needs each key, across the whole store. With KEY, exit with 0 only if nothing needs it.
 
-    A key that is active on any service in --storage counts as needed.
+    A key is also needed while it is active on any storage replica, or protects a link's login.
     """
     with stages() as progress:
         found = await read_key_usage(session, progress)
@@ -39,13 +39,17 @@ async def usage(
     needed = None if key is None else found.needs(key)
     verdict = f"Active: {', '.join(found.active) or 'none'}."
     if key is not None:
-        verdict += f" Key {key!r} is still needed." if needed else f" Nothing needs key {key!r}."
+        verdict += {
+            True: f" Key {key!r} is still needed.",
+            None: f" Key {key!r} may still be needed.",
+            False: f" Nothing needs key {key!r}.",
+        }[needed]
     report = Report(
         document={"key_id": key, "needed": needed, "active": found.active, "usage": rows},
         body=stacked(table("Key usage", _USAGE, rows), verdict),
-        exit_code=int(bool(needed)),
+        exit_code=int(bool(needed or found.unexamined)),
     )
-    return with_notices(report, found.notices)
+    return with_notices(report, found.unexamined)
 
 
 @command(app, "rewrap")

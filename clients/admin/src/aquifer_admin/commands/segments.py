@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Annotated
 
 import typer
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.text.amounts import as_bytes
 
@@ -11,7 +12,6 @@ from aquifer_admin.output import documents
 from aquifer_admin.output.values import as_time
 from aquifer_admin.segments.each_segment import is_of_another_plugin
 from aquifer_admin.segments.lookup import FINISHED, find_history, find_manifest
-from aquifer_admin.segments.rewrapping import rewrap_segments
 from aquifer_admin.segments.verification import verify_segments
 from aquifer_admin.segments.warming import warm_segments
 from aquifer_admin.services.connection import Session
@@ -30,7 +30,7 @@ from aquifer_admin.terminal.render import (
     table,
     with_notices,
 )
-from aquifer_admin.terminal.segment_reports import rewrapped_report, verified_report, warmed_report
+from aquifer_admin.terminal.segment_reports import verified_report, warmed_report
 from aquifer_admin.terminal.units import size_up_to
 from aquifer_admin.views.segments import SegmentSources, find_segments, find_sources
 
@@ -202,19 +202,14 @@ async def verify(
     return with_notices(verified_report(outcomes), sources.notices)
 
 
-@command(app, "rewrap", asks_kafka=True, hidden=True)
+@command(app, "rewrap", hidden=True)
 async def rewrap(
-    session: Session,
-    topic: TopicArgument,
-    partition: PartitionOption = None,
-    topic_id: TopicIdOption = None,
+    _session: Session, _topic: Annotated[str | None, typer.Argument(metavar="[TOPIC]")] = None
 ) -> Report:
-    """Rewrap the data keys of a topic's finished segments with the active key. That is not enough to retire a key; use `aquifer keys rewrap KEY` for that."""
-    sources = await find_sources(session, topic, partition, topic_id)
-    chosen = await sources.finished(session)
-    with stages() as progress:
-        outcomes = await rewrap_segments(session, chosen, progress)
-    return with_notices(rewrapped_report(outcomes), sources.notices)
+    """Point to the command that rewraps everything that needs a key."""
+    raise InvalidRequestError(
+        "a key also protects WAL files, the journal's mirror and the trash, so run `aquifer keys rewrap KEY` with the old key's id"
+    )
 
 
 @command(app, "warm", asks_kafka=True)

@@ -110,6 +110,10 @@ class Session(AbstractAsyncContextManager["Session"]):
         """One peer per replica of a service."""
         return [self._peer(role, (address,)) for address in self.options.addresses(role)]
 
+    def storage_at(self, address: str) -> Storage:
+        """A replica of the storage service that the options need not name."""
+        return cast(Storage, self._peer(Role.STORAGE, (address,)))
+
     def broker(self, address: str) -> Broker:
         """The log service of a broker."""
         return cast(Broker, self._peer(None, (address,)))

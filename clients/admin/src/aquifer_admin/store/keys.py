@@ -1,18 +1,26 @@
 """Finds what needs each encryption key, and moves it to the active one."""
 
+import socket
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.errors import AquiferError, PreconditionError
+from aquifer_core.health._roster import SILENT, STOPPED, Replica, replica_at
+from aquifer_core.text.escaping import shell_arguments
+from aquifer_rpc.auth.exposure import is_exposed
+from aquifer_rpc.convert.health import replica_from_pb
+from aquifer_rpc.process.addresses import resolved
 
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.links.status import read_links
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.segments.each_segment import Outcomes
 from aquifer_admin.segments.rewrapping import Rewrapped, rewrap_segments
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.peer import if_supported
+from aquifer_admin.services.peer import Role, if_supported
 from aquifer_admin.services.storage import Storage
 
 _WHOLE_STORE_S: Final = 24 * 3600.0
@@ -30,15 +38,17 @@ class References:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyUsage:
-    """What needs each key. `active` has the keys that any storage service wrote with before or after the count, and `notices` what was not examined."""
+    """What needs each key. `active` has the keys that any storage service wrote with before or after the count, and `unexamined` a sentence for each place that may need others."""
 
     active: list[str]
     references: list[References]
-    notices: list[str]
+    unexamined: list[str]
 
-    def needs(self, key_id: str) -> bool:
-        """Whether the key must be kept."""
-        return key_id in self.active or any(row.key_id == key_id for row in self.references)
+    def needs(self, key_id: str) -> bool | None:
+        """Whether the key must be kept; None if that is unknown."""
+        if key_id in self.active or any(row.key_id == key_id for row in self.references):
+            return True
+        return None if self.unexamined else False
 
 
 async def read_key_usage(session: Session, progress: Progress = unobserved) -> KeyUsage:
@@ -47,7 +57,7 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
     Raises:
         PreconditionError: a storage service is too old to report its active key.
     """
-    active = await _active_keys(session)
+    before, missed_before = await _active_keys(session)
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], str] = {}
     advance = progress("reading manifests", None)
@@ -57,29 +67,27 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
             counts[reference.key_id, reference.kind] += 1
             examples.setdefault((reference.key_id, reference.kind), reference.object_key)
             advance(1)
-    logins, notices = await read_link_keys(session)
+    logins, unread = await read_link_keys(session)
     for name, key_id in logins.items():
         counts[key_id, "link login"] += 1
         examples.setdefault((key_id, "link login"), name)
+    after, missed_after = await _active_keys(session)
     return KeyUsage(
-        active=sorted(active | await _active_keys(session)),
+        active=sorted(before | after),
         references=[
             References(key_id=key_id, kind=kind, objects=count, example=examples[key_id, kind])
             for (key_id, kind), count in sorted(counts.items())
         ],
-        notices=notices,
+        unexamined=list(dict.fromkeys([*missed_before, *missed_after, *unread])),
     )
 
 
 async def read_link_keys(session: Session) -> tuple[dict[str, str], list[str]]:
-    """Returns the key of each link's login by the link's name, or else a notice.
-
-    Keys can be retired without the metadata service, because a login can always be given again.
-    """
+    """Returns the key of each link's login by the link's name, or else a sentence that says why not."""
     try:
         links = await read_links(session.metadata)
     except AquiferError as error:
-        return {}, [f"The logins of links were not examined: {error.message}."]
+        return {}, await _without_metadata(session, "The logins of links", error)
     return {link.name: link.key_id for link in links if link.key_id}, []
 
 
@@ -91,7 +99,8 @@ async def rewrap_key(
     Raises:
         UsageError: the key is still active.
     """
-    if key_id in await _active_keys(session):
+    active, _ = await _active_keys(session)
+    if key_id in active:
         raise UsageError(
             f"key {key_id!r} is still active; activate another on every storage service first"
         )
@@ -121,14 +130,60 @@ async def _newest_replica(session: Session) -> Storage:
     return max(ranks, key=ranks.__getitem__)
 
 
-async def _active_keys(session: Session) -> set[str]:
-    active = set()
+async def _active_keys(session: Session) -> tuple[set[str], list[str]]:
+    """Asks the replicas in `--storage`, and all others that report to the metadata service. Also returns a sentence for each that was missed."""
+    named = (await session.by_address()).storage_replicas
+    active = set(await in_parallel(map(_active_key, named)))
+    try:
+        others, missed = await _other_replicas(session, named), []
+    except AquiferError as error:
+        others, missed = [], await _without_metadata(session, "Other storage replicas", error)
+
+    async def ask(replica: Replica) -> None:
+        cause = "it listens only on the loopback of its host"
+        if replica.host == socket.gethostname() or is_exposed(replica.address):
+            try:
+                active.add(await _active_key(session.storage_at(replica.address)))
+                return
+            except AquiferError as error:
+                cause = error.message
+        remedy = "Name it in --storage, from a host that reaches it."
+        if replica.state == SILENT:
+            remedy = f"If it is gone for good, run `aquifer services forget {shell_arguments(replica.address)}`."
+        missed.append(f"The active key of {replica.name} is unknown: {cause}. {remedy}")
+
+    await in_parallel(map(ask, others))
+    return active - {""}, sorted(missed)
+
+
+async def _active_key(storage: Storage) -> str:
+    """Returns an empty string for a replica that does not encrypt."""
+    response = await storage.get_capabilities()
+    if not response.active_key_id and response.encryption != "none":
+        raise storage.located(
+            PreconditionError("this version does not report its active key; upgrade it")
+        )
+    return str(response.active_key_id)
+
+
+async def _other_replicas(session: Session, named: Sequence[Storage]) -> list[Replica]:
+    """Returns the storage replicas that may be running, except for the named ones."""
+    replicas = list(map(replica_from_pb, (await session.metadata.describe_roster()).replicas))
+    asked = [
+        replica_at(replicas, Role.STORAGE, address, await resolved(address), socket.gethostname())
+        for address in (storage.address for storage in named)
+    ]
+    return [
+        replica
+        for replica in replicas
+        if replica.service == Role.STORAGE and replica not in asked
+        if replica.state != STOPPED and not replica.is_replaced
+    ]
+
+
+async def _without_metadata(session: Session, subject: str, error: AquiferError) -> list[str]:
+    """Says what a failure of the metadata service hides. It hides nothing if the storage services run without one."""
     for storage in session.storage_replicas:
-        response = await storage.get_capabilities()
-        if response.active_key_id:
-            active.add(response.active_key_id)
-        elif response.encryption != "none":
-            raise storage.located(
-                PreconditionError("this version does not report its active key; upgrade it")
-            )
-    return active
+        if (await storage.get_capabilities()).verifies_store:
+            return [f"{subject} were not examined: {error.message}."]
+    return []
