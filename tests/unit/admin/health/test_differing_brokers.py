@@ -137,3 +137,14 @@ def test_segments_are_called_left_only_if_kafka_shows_that_tiering_is_off(settin
     _add_stored(clusters, [KafkaTopic(topic_id=str(TOPIC_ID), name="orders", cluster_id="a")], {})
     found = apache_findings(Apache(clusters=[clusters["a"]]), Snapshot(version=0))
     assert ("segments_left" in {finding.code for finding in found}) is is_left
+
+
+def test_checks_that_need_bootstrap_are_named_when_it_is_missing():
+    def skipped(kafka):
+        found = apache_findings(Apache(clusters=[kafka]), Snapshot(version=0))
+        return [finding for finding in found if finding.code == "check_skipped"]
+
+    [finding] = skipped(_cluster("a", [report(1)], None, None))
+    assert "brokers that cannot tier" in finding.cause
+    assert "--bootstrap" in finding.remedy
+    assert skipped(cluster({})) == []

@@ -45,6 +45,14 @@ def apache_findings(apache: Apache, nodes: Snapshot) -> Iterator[Finding]:
         if cluster.is_asked:
             described = tuple(topic.info for topic in cluster.topics if topic.settings is not None)
             yield from replica_findings(unhealthy_partitions(Snapshot(version=0, topics=described)))
+        elif cluster.reports and not apache.problem:
+            yield FindingCode.CHECK_SKIPPED.found(
+                "Apache Kafka",
+                f"Apache Kafka cluster {cluster.cluster_id} is known only from its plugins' reports, so these"
+                " were not checked: brokers that cannot tier, segments that were deleted early, in-sync"
+                " replicas, and settings",
+                "pass --bootstrap with one of its brokers, or set AQUIFER_ADMIN_BOOTSTRAP",
+            )
 
 
 async def audit_apache(

@@ -334,6 +334,17 @@ def broker_findings(rows: Sequence[BrokerState]) -> Iterator[Finding]:
             )
 
 
+def unaudited_findings(rows: Sequence[BrokerState]) -> Iterator[Finding]:
+    """Yields a finding if running brokers have no log service, through which the audit asks about their partitions."""
+    if ids := [str(row.broker_id) for row in rows if row.alive and not row.log_service_address]:
+        yield FindingCode.CHECK_SKIPPED.found(
+            "brokers",
+            "hanging transactions and lost offsets are not looked for on brokers without remote storage:"
+            f" {', '.join(ids)}",
+            "set remote.log.storage.enable=true there, which tiers no topic by itself",
+        )
+
+
 def failed_check(what: str, role: Role, error: AquiferError) -> Finding:
     """Returns the finding for a check that failed. Its subject is the service that was asked."""
     is_mismatch = error.reason is ErrorReason.CLUSTER_MISMATCH

@@ -160,7 +160,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
     )
     health.audit = joined(of_nodes, of_kafka)
     health.kafka_clusters = [view for view in clusters.of_kafka if view.snapshot.brokers]
-    health.notices = [*clusters.apache.unasked_notices, *clusters.apache.unknown_notices]
+    health.notices = clusters.apache.unknown_notices
     rows = [row for view in clusters.of_kafka for row in await view.tiering_states()]
     if managed is not None:
         health.tiering = tiering_totals(Listing([*managed.rows, *rows], managed.total + len(rows)))
@@ -273,6 +273,7 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
         health.findings.append(_NO_BROKER)
     health.findings += chain(
         processes.broker_findings(brokers),
+        processes.unaudited_findings(brokers),
         replicas.withdrawal_findings(snapshot),
         clocks,
         tiering,

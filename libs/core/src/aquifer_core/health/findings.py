@@ -35,7 +35,7 @@ class FindingCode(StrEnum):
     BROKER_WITHDRAWN = "broker_withdrawn", "warning", "A broker cannot use a service, another broker or any log directory, and others do its work."
     NO_BROKER = "no_broker", "warning", "The cluster has had broker nodes, and none is registered."
     CHECK_FAILED = "check_failed", "error", "Something could not be checked."
-    CHECK_SKIPPED = "check_skipped", "warning", "A process does not offer a check, for example until it is upgraded."
+    CHECK_SKIPPED = "check_skipped", "warning", "A check needs `--bootstrap`, or a process does not offer it, for example until it is upgraded."
     CLUSTER_MISMATCH = "cluster_mismatch", "error", "A service refuses a caller of another cluster or database, or two Apache Kafka clusters have one topic id."
     PROVIDER_UNREACHABLE = "provider_unreachable", "warning", "A broker cannot read the identity provider's signing keys, and uses those that it has. An error if it has none."
     CLOCK_WRONG = "clock_wrong", "error", "A clock is off by more than 5 s."
