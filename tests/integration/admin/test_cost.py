@@ -143,7 +143,9 @@ async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated
     await follow_the_advice_to_tier(cluster, admin, tmp_path)
 
     await cluster.stop(2)
-    document = await admin.json("cost", "untiered")
+    outcome = await admin.run("cost", "untiered", "--json")
+    document = outcome.document
+    assert outcome.code == 1
     assert document["notices"] == ["Broker 2 is not counted: it is down; see `aquifer status`."]
     assert document["topics"][0]["measured"]["disk_bytes"] == found["untiered"].disk_bytes // 2
 

@@ -294,6 +294,8 @@ def test_segments_of_an_unknown_topic_are_apache_kafkas():
 def test_a_silent_broker_is_named_and_never_counted_as_empty():
     found = extents({"t": (DISKLESS, log())}, down=[0])
     assert found.notices == ["Broker 0 is not counted: it is down."]
+    assert not found.is_complete
+    assert extents({"t": (DISKLESS, log())}).is_complete
     assert found.topics[0].disk_bytes == 200 * GIB
     found = extents({"t": (DISKLESS, log())}, down=[0, 1, 2])
     assert (found.topics[0].disk_bytes, found.topics[0].wal_bytes) == (None, None)

@@ -122,7 +122,7 @@ async def cost(
         ),
     ] = None,
 ) -> Report:
-    """Estimate what each topic costs a month, and what it would cost as another kind."""
+    """Estimate what each topic costs a month, and what it would cost as another kind. The exit code is 1 if a broker is not counted."""
     try:
         prices = load_prices(price_file)
     except InvalidRequestError as error:
@@ -151,7 +151,7 @@ async def cost(
     if trash:
         title = f"In the trash, and not in the totals; {prices.currency} a month at this size"
         body = stacked(body, table(title, _TRASH, document["trash"]))
-    return Report(document=document, body=body)
+    return Report(document=document, body=body, exit_code=int(not extents.is_complete))
 
 
 def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> RenderableType:

@@ -33,7 +33,7 @@ PAUSE_COLUMNS = (
 )
 _UNTOLD = (Column(key="manager", header="MANAGER"), *FAILURE)
 _IN_MEMORY = (
-    "NOT DURABLE: the metadata plugin of a manager does not store pauses. This change is"
+    "NOT DURABLE: the metadata plugin of a manager does not store pauses. This pause is"
     " lost when these managers restart or others take over"
 )
 _WHOLE_TOPICS = "a pause without a partition covers the whole topic, even if it is recreated"
@@ -59,7 +59,7 @@ async def pause(
     topic_id: TopicIdOption = None,
     reason: Annotated[str, typer.Option("--reason", help="Reason to record with the pause.")] = "",
 ) -> Report:
-    """Pause copying and expiration on all managers until resumed; survives restarts."""
+    """Pause copying and expiration on all managers until resumed. The exit code is 1 unless the pause survives restarts."""
     switched = await pause_tasks(
         session, topic, partition, topic_id, paused_by=_who(), reason=reason
     )
@@ -107,7 +107,7 @@ def _report(topic: str, partition: int | None, switched: Switched) -> Report:
         "untold": untold,
     }
     parts = [table("Tasks", _SWITCHED, rows)]
-    if not switched.durable:
+    if switched.paused and not switched.durable:
         parts.append(_IN_MEMORY)
     if untold:
         parts.append(table("Not notified", _UNTOLD, untold))

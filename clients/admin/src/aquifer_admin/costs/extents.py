@@ -180,6 +180,7 @@ class Extents:
         topics: by name and id.
         wal_limits: of the brokers that answered.
         notices: what is missing from the figures, and why; one sentence each.
+        is_complete: every broker that has a share in the figures has answered.
         traffic: of the same brokers, by id, if all topics were read.
         storage_zones: of each working storage replica, empty for one without a zone; None if they were not asked.
     """
@@ -188,6 +189,7 @@ class Extents:
     clusters: Clusters
     wal_limits: Sequence[WalLimits] = ()
     notices: Sequence[str] = ()
+    is_complete: bool = True
     traffic: Mapping[int, RecentTraffic] = field(default_factory=dict)
     storage_zones: Sequence[str] | None = None
 
@@ -286,6 +288,7 @@ def combine(
         wal_limits=[broker.wal_limits for broker in brokers if broker.wal_limits is not None],
         traffic={broker.broker_id: broker.traffic for broker in brokers if broker.traffic},
         notices=notices if knows_segments or not topics else [*notices, METADATA_TOPIC_NOTICE],
+        is_complete=not (clusters.apache.problem or any(broker.problem for broker in brokers)),
     )
 
 

@@ -31,9 +31,13 @@ class Switched:
 
     @property
     def is_done(self) -> bool:
-        """Whether the change is in force everywhere. A partition of a paused topic stays paused until the topic is resumed."""
-        return not self.unreached and all(
-            partition.state.paused is self.paused for partition in self.partitions
+        """Whether the change is in force everywhere, and stays so. A partition of a paused topic stays paused until the topic is resumed."""
+        # Where pauses are only in memory, a restart cannot undo a resume.
+        is_lasting = self.durable or not self.paused
+        return (
+            is_lasting
+            and not self.unreached
+            and all(partition.state.paused is self.paused for partition in self.partitions)
         )
 
 
