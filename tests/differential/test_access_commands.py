@@ -177,10 +177,10 @@ async def users(site):
         assert sorted(re.findall(r"SCRAM-SHA-(\d+)=iterations=8192", shown)) == ["256", "512"]
 
     assert "'nobody' has no stored" in await site.error("users delete carol nobody --yes")
-    assert len((await site.json("users delete carol --dry-run"))["deleted"]) == 2
+    assert len((await site.json("users delete carol --delete-acls --dry-run"))["deleted"]) == 2
     await site.json("users delete carol --mechanism SCRAM-SHA-256 --yes")
     assert await accepted("two") == [False, True]
-    await site.json("users delete carol --yes")
+    await site.json("users delete carol --delete-acls --yes")
     assert [each["user"] for each in (await site.json("users list"))["credentials"]] == ["carola"]
 
 
@@ -257,7 +257,8 @@ async def deletion(site):
     ]
     assert await site.admin.acls() == {*similar, *covering, *unrelated}
     assert "no ACL matches" in await site.error(f"{line} --yes")
-    assert len((await site.json(f"acls delete {options} --all --yes"))["deleted"]) == 3
+    assert len((await site.json(f"acls delete {options} --all --yes"))["deleted"]) == 2
+    assert len((await site.json(f"acls delete {options} --all --deny --yes"))["deleted"]) == 1
     assert await site.admin.acls() == {*covering, *unrelated}
 
     many = " ".join(f"--topic t{number}" for number in range(200))

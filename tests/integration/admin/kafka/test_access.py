@@ -60,6 +60,17 @@ async def test_a_password_comes_from_a_prompt_or_a_pipe(admin, piped_command):
     await User(admin.port, "dave", SCRAM).metadata()
     assert "is empty" in await aquifer.error("users", "create", "erin", code=2)
 
+    staying = {acl("carol", "read topic secret", allow=False), acl("dave", "read topic t")}
+    await admin.set_acls(acl("carol", "read topic t"), *staying)
+    assert "--delete-acls or --keep-acls" in await aquifer.error(
+        "users", "delete", "carol", "--yes"
+    )
+    await User(admin.port, "carol", SCRAM).metadata()
+    ended = await answered(aquifer, "users delete carol --delete-acls", ("and 1 ACL? [y/N]", "y"))
+    await aquifer.out("users", "delete", "dave", "--keep-acls", "--yes")
+    assert (ended.code, await admin.acls()) == (0, staying)
+    assert (await aquifer.json("users", "list"))["credentials"] == []
+
 
 async def test_an_acl_that_cannot_match_is_refused_but_a_stored_one_is_deleted(
     admin, piped_command
@@ -87,6 +98,17 @@ async def test_a_delete_shows_its_acls_as_text_and_asks(admin, piped_command):
     accepted = await answered(piped_command, line, ("[y/N]", "y"))
     assert (accepted.code, await admin.acls()) == (0, set())
     assert b"\x1b" not in accepted.out
+
+    denial = acl("a", "read topic t", allow=False)
+    await admin.set_acls(stored, denial)
+    document = await piped_command.json(*line.split(), "--yes")
+    assert ([row["permission"] for row in document["kept"]], await admin.acls()) == (
+        ["deny"],
+        {denial},
+    )
+    assert "add --deny" in await piped_command.error(*line.split(), "--yes")
+    await piped_command.out(*line.split(), "--deny", "--yes")
+    assert await admin.acls() == set()
 
 
 async def test_without_an_authorizer_only_acls_fail(broker, piped_command):

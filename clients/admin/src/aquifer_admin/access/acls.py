@@ -1,12 +1,12 @@
 """Lists, creates and deletes ACLs."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, Final
 
 from aquifer_client._kafka.brokers import Address
-from aquifer_core.cluster_metadata.access import Acl
-from aquifer_core.errors import AquiferError
+from aquifer_core.cluster_metadata.access import Acl, Permission
+from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 
 from aquifer_admin.access.failures import check
 from aquifer_admin.kafka.cluster import KafkaCluster
@@ -27,6 +27,22 @@ async def read_acls(cluster: KafkaCluster, broker: Address | None = None) -> lis
     return sorted(
         _acl(resource, entry) for resource in response.resources for entry in resource.acls
     )
+
+
+async def read_grants(cluster: KafkaCluster, users: Collection[str]) -> list[Acl]:
+    """Lists the ACLs that allow something to these users by name. A cluster without an authorizer has none."""
+    try:
+        acls = await read_acls(cluster) if users else []
+    except PreconditionError as error:
+        if error.reason is not ErrorReason.INVALID_CONFIGURATION:
+            raise
+        return []
+    principals = {f"User:{user}" for user in users} - {"User:*"}
+    return [
+        acl
+        for acl in acls
+        if acl.principal in principals and acl.permission_type == Permission.ALLOW
+    ]
 
 
 async def create_acls(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:

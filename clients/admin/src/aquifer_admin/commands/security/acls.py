@@ -1,20 +1,14 @@
 """`aquifer acls`: list, create, delete and explain ACLs."""
 
 import ipaddress
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.cluster_metadata.access import (
-    Acl,
-    Operation,
-    PatternType,
-    Permission,
-    ResourceType,
-)
+from aquifer_core.cluster_metadata.access import Acl, Operation, Permission, ResourceType
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.text.escaping import shortened
 
@@ -33,24 +27,16 @@ from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.acl_tables import ACL_COLUMNS, acl_rows
 from aquifer_admin.terminal.changes import change_report, delete_shown
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.kafka_options import at_most_one
 from aquifer_admin.terminal.kafka_settings import admin_settings
 from aquifer_admin.terminal.prompts import DryRunOption, YesOption
-from aquifer_admin.terminal.render import Column, Report, stacked, table, with_notices
+from aquifer_admin.terminal.render import Report, stacked, table, with_notices
 
 app = typer.Typer(help="List, create, delete and explain ACLs.", no_args_is_help=True)
 
-_COLUMNS: Final = (
-    Column(key="principal", header="PRINCIPAL", wraps=True),
-    Column(key="permission", header="PERMISSION", bad=lambda value: value == "deny"),
-    Column(key="operation", header="OPERATION"),
-    Column(key="resource_type", header="RESOURCE"),
-    Column(key="resource_name", header="NAME", wraps=True),
-    Column(key="pattern_type", header="PATTERN"),
-    Column(key="host", header="HOST"),
-)
 _GROUNDS: Final = {
     Ground.SUPER_USER: "It is in super.users, so no ACL applies to it.",
     Ground.SUSPENDED: "A recovery has suspended all ACLs; see `aquifer access confirm`.",
@@ -131,8 +117,8 @@ async def list_acls(
         principal, resources, operation, host, allow=allow, deny=deny, prefixed=prefixed
     )
     async with connect(session, admin_settings(session)) as kafka:
-        rows = _rows(wanted.among(await read_acls(kafka), applying=applying))
-    return Report(document={"acls": rows}, body=table("ACLs", _COLUMNS, rows))
+        rows = acl_rows(wanted.among(await read_acls(kafka), applying=applying))
+    return Report(document={"acls": rows}, body=table("ACLs", ACL_COLUMNS, rows))
 
 
 @command(app, "create", talks_kafka=True)
@@ -168,9 +154,9 @@ async def create(
         if not dry_run:
             # Also those that are listed: the broker's copy can be behind a deletion.
             await create_acls(kafka, acls)
-    new = _rows(acl for acl in acls if acl not in stored)
+    new = acl_rows(acl for acl in acls if acl not in stored)
     existing = [acl for acl in acls if acl in stored]
-    report = change_report("created", "ACL", _COLUMNS, new, dry_run=dry_run)
+    report = change_report("created", "ACL", ACL_COLUMNS, new, dry_run=dry_run)
     doubts = dict.fromkeys(doubt for acl in acls for doubt in selection.doubts_about(acl))
     return with_notices(_with_others(report, "existing", "Already there", existing), list(doubts))
 
@@ -194,7 +180,10 @@ async def delete(
     deny: Deny = False,
     every: Annotated[
         bool,
-        typer.Option("--all", help="Every ACL that `aquifer acls list` shows with these options."),
+        typer.Option(
+            "--all",
+            help="Every ACL that `aquifer acls list` shows with these options; denials only with --deny.",
+        ),
     ] = False,
     dry_run: DryRunOption = False,
     yes: YesOption = False,
@@ -216,16 +205,26 @@ async def delete(
     named = set() if every else set(exact.exact())
     async with connect(session, admin_settings(session)) as kafka:
         stored = await read_acls(kafka)
+        # Deleting a denial grants access, so that has to be asked for.
+        revoked = replace(given, permission=given.permission or Permission.ALLOW)
         found = (
-            given.among(stored) if every else [acl for acl in stored if _respelled(acl) in named]
+            revoked.among(stored) if every else [acl for acl in stored if _respelled(acl) in named]
         )
+        kept = sorted(set(given.among(stored)).difference(found)) if every else []
+        if kept and not found:
+            raise InvalidRequestError(
+                "only denials match, so nothing was deleted; add --deny to delete them"
+            )
         if not found:
             raise InvalidRequestError(
                 "no ACL matches, so nothing was deleted; compare the pattern, host and permission with `aquifer acls list`"
             )
         work = partial(delete_acls, kafka, found)
-        report = await delete_shown(work, "ACL", _COLUMNS, _rows(found), dry_run=dry_run, yes=yes)
+        report = await delete_shown(
+            work, "ACL", ACL_COLUMNS, acl_rows(found), dry_run=dry_run, yes=yes
+        )
     missing = sorted(named.difference(map(_respelled, found)))
+    report = _with_others(report, "kept", "Denials that stay; --deny deletes them", kept)
     return _with_others(report, "missing", "Not found", missing)
 
 
@@ -312,13 +311,13 @@ def _explanation_report(question: Question, found: Explanation) -> Report:
         "host": question.host,
         "allowed": found.allowed,
         "reason": found.ground.value,
-        **{key: _rows(acls) for key, (_, acls) in lists.items()},
+        **{key: acl_rows(acls) for key, (_, acls) in lists.items()},
         "unknown": list(found.unknown),
         "notices": [],
     }
     body = stacked(
         f"{verdict}: {operation} on {resource} for {question.principal}{origin}. {ground}",
-        *(table(title, _COLUMNS, document[key]) for key, (title, acls) in lists.items() if acls),
+        *(table(title, ACL_COLUMNS, document[key]) for key, (title, acls) in lists.items() if acls),
     )
     return with_notices(Report(document=document, body=body), found.notices)
 
@@ -362,21 +361,6 @@ def _respelled(acl: Acl) -> Acl:
 
 def _with_others(report: Report, key: str, title: str, acls: Sequence[Acl]) -> Report:
     """Adds the ACLs that were named and needed no change."""
-    rows = _rows(acls)
-    body = stacked(report.body, table(title, _COLUMNS, rows)) if rows else report.body
+    rows = acl_rows(acls)
+    body = stacked(report.body, table(title, ACL_COLUMNS, rows)) if rows else report.body
     return Report(document=report.document | {key: rows}, body=body)
-
-
-def _rows(acls: Iterable[Acl]) -> list[Document]:
-    return [
-        {
-            "principal": acl.principal,
-            "permission": selection.word(Permission, acl.permission_type),
-            "operation": selection.word(Operation, acl.operation),
-            "resource_type": selection.word(ResourceType, acl.resource_type),
-            "resource_name": acl.resource_name,
-            "pattern_type": selection.word(PatternType, acl.pattern_type),
-            "host": acl.host,
-        }
-        for acl in acls
-    ]

@@ -2,24 +2,28 @@
 
 from collections.abc import Iterable
 from dataclasses import asdict
-from functools import partial
 from typing import Annotated, Final
 
 import typer
 from aquifer_core.bounds.access import ACCESS_NAME, SCRAM_ITERATIONS
 from aquifer_core.cluster_metadata.access import MIN_SCRAM_ITERATIONS, SCRAM_HASHES
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.text.escaping import shortened
 
 from aquifer_admin.access import users
+from aquifer_admin.access.acls import delete_acls, read_grants
 from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.errors import UsageError
+from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
-from aquifer_admin.terminal.changes import change_report, delete_shown
+from aquifer_admin.terminal.acl_tables import ACL_COLUMNS, acl_rows
+from aquifer_admin.terminal.changes import change_report
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.kafka_settings import admin_settings
 from aquifer_admin.terminal.passwords import read_password
-from aquifer_admin.terminal.prompts import DryRunOption, YesOption
-from aquifer_admin.terminal.render import Column, Report, table, with_notices
+from aquifer_admin.terminal.prompts import DryRunOption, YesOption, confirm
+from aquifer_admin.terminal.render import Column, Report, stacked, table, with_notices
 
 app = typer.Typer(help="List, create and delete SCRAM users.", no_args_is_help=True)
 
@@ -103,19 +107,47 @@ async def delete(
     mechanism: Annotated[
         list[str] | None, typer.Option(metavar="NAME", help="Repeatable. Default: all.")
     ] = None,
+    deletes_acls: Annotated[
+        bool | None,
+        typer.Option(
+            "--delete-acls/--keep-acls",
+            help="What becomes of the ACLs that allow something to the users. Required if there are any.",
+        ),
+    ] = None,
     dry_run: DryRunOption = False,
     yes: YesOption = False,
 ) -> Report:
-    """Delete the SCRAM credentials of users, but not their ACLs or quotas."""
+    """Delete the SCRAM credentials of users. Their denials, quotas and open connections stay."""
     mechanisms = _mechanisms(mechanism)
     async with connect(session, admin_settings(session)) as cluster:
-        found = users.select_credentials(await users.read_credentials(cluster), names, mechanisms)
-        work = partial(users.delete_credentials, cluster, found)
-        report = await delete_shown(
-            work, "credential", _COLUMNS, _rows(found), dry_run=dry_run, yes=yes
-        )
-    notice = "Open connections, ACLs and quotas stay. To revoke access at once, use `aquifer acls delete --all --principal User:NAME`."
-    return with_notices(report, [notice])
+        stored = await users.read_credentials(cluster)
+        found = users.select_credentials(stored, names, mechanisms)
+        staying = {credential.user for credential in set(stored).difference(found)}
+        owners = {True: set(names), None: set(names) - staying, False: set()}[deletes_acls]
+        grants = await read_grants(cluster, owners)
+        if grants and not deletes_acls:
+            # Neither is a safe default: a certificate or a token may have the same name.
+            raise InvalidRequestError(
+                f"a later user with the name of {shortened(grants[0].principal)!r} would inherit its ACLs,"
+                " so nothing was deleted; add --delete-acls or --keep-acls"
+            )
+        rows, revoked = _rows(found), acl_rows(grants)
+        shown = [table("Their ACLs", ACL_COLUMNS, revoked)] if grants else []
+        if not dry_run:
+            if not yes:
+                also = f" and {counted(len(grants), 'ACL')}" if grants else ""
+                question = f"Delete {counted(len(rows), 'credential')}{also}?"
+                confirm(question, stacked(table("To delete", _COLUMNS, rows), *shown))
+            # In this order, the command can be repeated after a failure.
+            await delete_acls(cluster, grants)
+            await users.delete_credentials(cluster, found)
+    report = change_report("deleted", "credential", _COLUMNS, rows, dry_run=dry_run)
+    return with_notices(
+        Report(
+            document=report.document | {"deleted_acls": revoked}, body=stacked(report.body, *shown)
+        ),
+        ["Open connections stay, with whatever the remaining ACLs allow."],
+    )
 
 
 def _new_name(names: list[str]) -> str:
