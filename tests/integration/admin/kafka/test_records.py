@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import select
 from contextlib import AsyncExitStack
 from datetime import timedelta
 
@@ -233,6 +234,15 @@ async def test_following_ends_with_its_reader_or_its_topic(aquifer, broker):
         with await in_thread(pipe.open, "rb") as head:
             assert await in_thread(head.readline) == b"a\n"
         assert ((await follower.wait()).code, follower.err) == (0, "")
+
+    # Records that wait in the pipe are not committed, and those that its reader has taken are.
+    for group, taken, left in (("failing", 0, b"a\n"), ("reading", 2, b"")):
+        async with aquifer.start("consume", "t", "--group", group, stdout=pipe) as consumer:
+            with await in_thread(pipe.open, "rb", 0) as reader:
+                await in_thread(select.select, [reader], [], [])
+                reader.read(taken)
+            await consumer.wait()
+        assert await aquifer.out("consume", "t", "--group", group) == left
 
     async with aquifer.start("consume", "t", "--follow") as follower:
         await eventually(lambda: follower.out)

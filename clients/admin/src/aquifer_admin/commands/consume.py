@@ -128,17 +128,22 @@ async def _copy(
             progress.stop()
         expected = min((limit for limit in (count, total) if limit is not None), default=None)
         bar = progress.add_task("consuming", total=expected)
+        printed: dict[int, int] = {}
         try:
             while not reader.is_done and count != 0:
                 batch = await reader.read(count)
                 await printer.write(batch.records)
-                await commits.note(batch.positions)
+                printed = batch.positions
+                if commits.has_group:
+                    await printer.until_read()
+                await commits.note(printed)
                 progress.advance(bar, len(batch.records))
                 count = None if count is None else count - len(batch.records)
         except BaseException as error:
             # After a closed pipe, it is unknown how much of the output was read.
             if not isinstance(error, BrokenPipeError):
                 with suppress(AquiferError):
+                    await commits.note(printed if printer.is_read else {})
                     await commits.commit()
             raise
         await commits.commit()

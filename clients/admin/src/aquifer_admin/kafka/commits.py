@@ -28,6 +28,11 @@ class Commits:
         self._pending: dict[int, int] = {}
         self._committed_at = time.monotonic()
 
+    @property
+    def has_group(self) -> bool:
+        """Whether anything is committed."""
+        return self._group is not None
+
     async def note(self, positions: Mapping[int, int]) -> None:
         """Commits now and then. An outage postpones the commit."""
         self._pending |= positions

@@ -1,14 +1,18 @@
 """Writes records to standard output, as lines of text or JSON."""
 
+import asyncio
 import base64
+import fcntl
 import json
 import os
 import select
 import stat
 import sys
+import termios
 from collections.abc import Iterable
 from dataclasses import dataclass
 from operator import methodcaller
+from typing import Final
 
 from aquifer_core.text.escaping import escaped
 from confluent_kafka import TIMESTAMP_NOT_AVAILABLE, Message
@@ -17,6 +21,9 @@ from aquifer_admin.output.documents import Document
 from aquifer_admin.output.errors import OutputError
 from aquifer_admin.output.values import as_time
 from aquifer_admin.services.blocking import in_thread
+
+_POLL_S: Final = 0.002
+_MAX_POLL_S: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +56,7 @@ class RecordPrinter:
         self._encoding = sys.stdout.encoding
         mode = os.fstat(self._descriptor).st_mode
         self.is_file = not (self._is_terminal or stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode))
+        self._is_pipe = stat.S_ISFIFO(mode)
         self._hang_up = select.poll()
         self._hang_up.register(self._descriptor, 0)
 
@@ -64,6 +72,30 @@ class RecordPrinter:
             await in_thread(self._write, memoryview(data))
         elif not self.is_file and self._hang_up.poll(0):
             raise BrokenPipeError
+
+    @property
+    def is_read(self) -> bool:
+        """Whether no output waits in a pipe."""
+        return not (
+            self._is_pipe and any(fcntl.ioctl(self._descriptor, termios.FIONREAD, bytes(4)))
+        )
+
+    async def until_read(self) -> None:
+        """Waits until the reader of a pipe has taken all output.
+
+        Raises:
+            BrokenPipeError: the reader has gone without doing so.
+        """
+        pause_s = _POLL_S
+        while True:
+            # A reader may take the rest and leave between the two looks, so this one is the first.
+            is_gone = bool(self._hang_up.poll(0))
+            if self.is_read:
+                return
+            if is_gone:
+                raise BrokenPipeError
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, _MAX_POLL_S)
 
     def _write(self, data: memoryview) -> None:
         while data:
