@@ -31,7 +31,8 @@ async def test_a_secure_cluster_on_other_ports_in_an_awkward_folder(tmp_path):
         assert state()["options"] == options
         assert 'topic "hello"' in await reader.run(printed[printed.index("\nkcat ") :])
         assert await reader.run("aquifer consume hello --count 1") == "kept\n"
-        async with TraceQueries(state()["collector"], timeout_s=60) as traces:
+        [token] = tmp_path.rglob("security/viewer.token")
+        async with TraceQueries(state()["collector"], timeout_s=60, token_file=token) as traces:
             await eventually(lambda: traces.recent("hello"), 60, 0.5)
             assert await traces.recent(failed_only=True) == []
 

@@ -170,3 +170,19 @@ async def test_errors_name_the_address_and_the_remedy(collector):
             await other.stop(None)
         with pytest.raises(UnavailableError, match=f"{address}: .*aquifer-standalone status"):
             await queries.recent()
+
+
+async def test_a_secured_collector_shows_traces_only_to_holders_of_a_token(tmp_path):
+    viewer, other = tmp_path / "viewer.token", tmp_path / "other.token"
+    viewer.write_text("v" * 32)
+    other.write_text("o" * 32)
+    async with TraceCollector(token_files=[viewer]) as collector:
+        await send(collector, sent := span("produce"))
+        [trace_id] = ids(sent)
+        async with TraceQueries(collector.endpoint, timeout_s=60, token_file=viewer) as queries:
+            assert [each.trace_id for each in await queries.recent()] == [trace_id]
+        for file in (None, other):
+            async with TraceQueries(collector.endpoint, timeout_s=60, token_file=file) as queries:
+                for ask in (queries.recent, queries.trace, queries.related):
+                    with pytest.raises(UnavailableError, match="token file"):
+                        await ask(trace_id)

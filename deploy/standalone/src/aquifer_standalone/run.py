@@ -12,6 +12,7 @@ from typing import Any
 
 from aquifer_core.config.topic import is_true
 from aquifer_core.errors import InvalidRequestError
+from aquifer_rpc.auth.identities import Role
 
 from aquifer_standalone.backends import Backends
 from aquifer_standalone.control import Message, serving_requests
@@ -77,7 +78,9 @@ async def _running(
     async with AsyncExitStack() as running:
         if stack.settings.console_shows_traces:
             port = stable_port("collector", stack.settings.port_offset)
-            await running.enter_async_context(TraceCollector(port))
+            own = stack.credentials
+            tokens = [own.token_file(role) for role in (Role.VIEWER, Role.OPERATOR)] if own else []
+            await running.enter_async_context(TraceCollector(port, tokens))
         await running.enter_async_context(stack)
         if replica is not None:
             await replica.start()

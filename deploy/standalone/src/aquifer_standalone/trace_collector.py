@@ -2,7 +2,8 @@
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Self
 
 import grpc
@@ -56,10 +57,12 @@ class _Counters(metrics_rpc.MetricsServiceServicer):
 class TraceCollector(rpc.TraceServiceServicer):
     """Receives spans and metrics over OTLP/gRPC and keeps the last traces and counters in memory.
 
-    An async context manager; `endpoint` is known inside it. The same port serves `aquifer_admin.traces`.
+    An async context manager; `endpoint` is known inside it. The same port serves `aquifer_admin.traces`,
+    and with `token_files` only to callers that have one of them.
     """
 
-    def __init__(self, port: int = 0) -> None:
+    def __init__(self, port: int = 0, token_files: Sequence[Path] = ()) -> None:
+        self._token_files = token_files
         self._store = TraceStore()
         self._counters = _Counters()
         self._wanted_port = port
@@ -68,7 +71,7 @@ class TraceCollector(rpc.TraceServiceServicer):
 
     async def __aenter__(self) -> Self:
         self._server = grpc.aio.server(
-            handlers=[query_handler(self._store)],
+            handlers=[query_handler(self._store, self._token_files)],
             options=[
                 # By default, two collectors on one port would each get a part of the spans.
                 ("grpc.so_reuseport", 0),

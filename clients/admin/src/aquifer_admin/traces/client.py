@@ -1,5 +1,6 @@
 """Client of the embedded collector's query service."""
 
+from pathlib import Path
 from typing import Self
 
 from aquifer_core.errors import AquiferError, UnavailableError
@@ -19,10 +20,13 @@ class TraceQueries:
     Every query raises `UnavailableError`, with the address and a remedy, if the collector does not answer.
     """
 
-    def __init__(self, endpoint: str, *, timeout_s: float = 5.0) -> None:
-        """`endpoint` is the collector's OTLP endpoint, as `http://host:port` or `host:port`."""
+    def __init__(
+        self, endpoint: str, *, timeout_s: float = 5.0, token_file: Path | None = None
+    ) -> None:
+        """`endpoint` is the collector's OTLP endpoint, as `http://host:port` or `host:port`. A secured cluster's collector needs `token_file`."""
         self._address = endpoint.removeprefix("http://").rstrip("/")
         self._timeout_s = timeout_s
+        self._token_file = token_file
 
     async def __aenter__(self) -> Self:
         self._channel = connect(self._address)
@@ -61,8 +65,11 @@ class TraceQueries:
             request_serializer=query.request.dump_json,
             response_deserializer=query.response.validate_json,
         )
+        proof = protocol.proof_of(self._token_file) if self._token_file else ""
         try:
-            answer: Res = await call_unary(method, request, deadline_s=self._timeout_s, retry=False)
+            answer: Res = await call_unary(
+                method, (proof, request), deadline_s=self._timeout_s, retry=False
+            )
         except AquiferError as error:
             problem = (
                 "it is not the collector of aquifer-standalone; use your own trace viewer"

@@ -53,7 +53,8 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
     async with AsyncExitStack() as stack:
         collector = None
         if settings.collector:
-            collector = await stack.enter_async_context(TraceQueries(settings.collector))
+            traces = TraceQueries(settings.collector, token_file=token_file)
+            collector = await stack.enter_async_context(traces)
         site = Site(
             settings=settings,
             queries=await stack.enter_async_context(Queries(session, settings.prices)),

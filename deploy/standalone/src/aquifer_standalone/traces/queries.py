@@ -1,7 +1,9 @@
 """Answers the queries of `aquifer_admin.traces`."""
 
+import hmac
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import grpc
@@ -17,11 +19,20 @@ _MAX_DETAIL_BYTES: Final = 3 << 20
 _ROW_BYTES: Final = 256
 
 
-def query_handler(store: TraceStore) -> grpc.GenericRpcHandler:
-    """The query service, for a `grpc.aio` server."""
+def query_handler(store: TraceStore, token_files: Sequence[Path]) -> grpc.GenericRpcHandler:
+    """The query service, for a `grpc.aio` server. If there are token files, a caller needs one of them."""
 
     def serve(query: Query[Req, Res], answer: Callable[[TraceStore, Req], Res]) -> tuple[str, Any]:
-        async def call(request: Req, _context: object) -> Res:
+        async def call(
+            message: tuple[str, Req], context: grpc.aio.ServicerContext[Any, Any]
+        ) -> Res:
+            proof, request = message
+            known = (protocol.proof_of(file).encode() for file in token_files)
+            if token_files and not any(hmac.compare_digest(proof.encode(), own) for own in known):
+                await context.abort(
+                    grpc.StatusCode.UNAUTHENTICATED,
+                    "the traces of a secured cluster need its viewer's or operator's token file",
+                )
             return answer(store, request)
 
         return query.name, grpc.unary_unary_rpc_method_handler(
