@@ -28,6 +28,8 @@ final class Preflight {
     private static final String KAFKAS_METADATA_MANAGER =
             "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager";
     private static final String FOLLOW_THE_MOVE = "follow \"Move to Aquifer\" in deploy/kafka/README.md";
+    private static final List<String> MANAGER_KEYS =
+            List.of("remote.log.storage.manager.class.name", "remote.log.metadata.manager.class.name");
     private static final String SAVE_AS = "; save the file as UTF-8 without a byte order mark";
 
     private final boolean online;
@@ -45,7 +47,7 @@ final class Preflight {
     }
 
     List<Finding> check(Path file) {
-        Properties properties = new Properties();
+        WrittenProperties properties = new WrittenProperties();
         try {
             // In Latin-1, as Kafka does.
             String text = Files.readString(file, StandardCharsets.ISO_8859_1);
@@ -68,6 +70,11 @@ final class Preflight {
             findings.add(Finding.ok("this is a dedicated controller, which loads no plugin"));
         } else {
             checkBroker(resolved, findings);
+            for (String key : MANAGER_KEYS) {
+                properties.overridden(key).ifPresent(earlier -> findings.add(Finding.problem(key + " overrides " + earlier
+                        + " from an earlier line, and the segments of that manager would be unreadable; if the cluster already tiers, "
+                        + FOLLOW_THE_MOVE + ", and otherwise remove the earlier line")));
+            }
         }
         return Stream.concat(resolved.findings().stream(), findings.stream().map(resolved::withoutProvidedValues)).toList();
     }

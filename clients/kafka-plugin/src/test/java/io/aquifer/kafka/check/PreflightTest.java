@@ -96,6 +96,21 @@ class PreflightTest {
     }
 
     @Test
+    void aManagerThatAnAppendedLineReplacesIsReported() throws Exception {
+        assertEquals(0, run(new ArrayList<>(), "--offline"));
+        Path file = folder.resolve("server.properties");
+        String clean = Files.readString(file);
+        Preflight preflight = new Preflight(false);
+        assertTrue(preflight.check(Files.writeString(file, clean + "\n" + clean)).stream().noneMatch(Finding::isProblem));
+        for (String key : List.of("remote.log.storage.manager.class.name", "remote.log.metadata.manager.class.name")) {
+            Files.writeString(file, key + "=org.example.Other\n" + clean);
+            List<Finding> problems = preflight.check(file).stream().filter(Finding::isProblem).toList();
+            assertEquals(1, problems.size(), problems.toString());
+            assertTrue(problems.get(0).text().startsWith(key + " overrides org.example.Other"), problems.toString());
+        }
+    }
+
+    @Test
     void missingSwitchIsReported() throws Exception {
         properties.remove("remote.log.storage.system.enable");
         assertOneProblem("remote.log.storage.system.enable=false: tiering is off; set it to true");
