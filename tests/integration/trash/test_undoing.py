@@ -230,7 +230,7 @@ async def test_a_topic_leaves_the_trash_when_its_time_is_up(tmp_path, metadata_d
 
 
 @pytest.mark.wide
-async def test_a_store_that_is_older_than_the_trash_keeps_deletions_final(tmp_path, metadata_dsn):
+async def test_a_store_that_is_older_than_the_trash_has_one(tmp_path, metadata_dsn):
     """As after the loss of an upgraded cluster's database, which leaves one that looks new."""
     marker = tmp_path / "store/_aquifer/store.json"
     marker.parent.mkdir(parents=True)
@@ -240,8 +240,7 @@ async def test_a_store_that_is_older_than_the_trash_keeps_deletions_final(tmp_pa
         await cluster.start(1)
         trash = (await cluster.json("aquifer status"))["trash"]
 
-    assert trash["grace_ms"] == 0
-    assert "older than the trash" in trash["notice"]
+    assert (trash["grace_ms"], trash["notice"]) == (86_400_000, None)
 
 
 @pytest.mark.wide

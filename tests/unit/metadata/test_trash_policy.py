@@ -11,12 +11,9 @@ POLICY = TrashPolicy(final_topics=re.compile("private\\..*"))
 COMPACTED = {"cleanup.policy": "compact,delete"}
 
 
-@pytest.mark.parametrize(
-    ("grace_ms", "by_default", "expected"),
-    [(None, True, DAY), (None, False, 0), (0, True, 0), (HOUR, False, HOUR)],
-)
-def test_only_a_new_cluster_has_a_trash_by_default(grace_ms, by_default, expected):
-    assert TrashPolicy(grace_ms=grace_ms).rules(by_default=by_default).grace_ms == expected
+@pytest.mark.parametrize(("grace_ms", "expected"), [(None, DAY), (0, 0), (HOUR, HOUR)])
+def test_the_grace_period_is_a_day_unless_it_is_set(grace_ms, expected):
+    assert TrashPolicy(grace_ms=grace_ms).rules().grace_ms == expected
 
 
 @pytest.mark.parametrize(
@@ -37,10 +34,7 @@ def test_only_a_new_cluster_has_a_trash_by_default(grace_ms, by_default, expecte
     ],
 )
 def test_how_long_a_segment_is_kept(fields, expected):
-    assert (
-        keep_ms(DeletedSegment(**{"topic": "t", **fields}), POLICY.rules(by_default=True))
-        == expected
-    )
+    assert keep_ms(DeletedSegment(**{"topic": "t", **fields}), POLICY.rules()) == expected
 
 
 @pytest.mark.parametrize(

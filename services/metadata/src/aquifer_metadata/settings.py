@@ -86,7 +86,7 @@ class RemoteLogSettings(Group):
     forget_interval_s: PositiveFloat = 60.0
     """Interval between checks for deleted partitions to purge."""
     undelete_grace_s: float | None = Field(default=None, ge=0, le=10 * 365 * 86_400)
-    """How long deleted data stays in the trash; 0 disables the trash. Unset, it is 24 hours, or 0 in a cluster from 0.4.0 or earlier."""
+    """How long deleted data stays in the trash; 0 disables the trash. Unset, it is 24 hours."""
     final_deletion_topics: re.Pattern[str] | None = None
     """Topics whose whole name matches this regular expression skip the trash. Apache Kafka needs it in place of `aquifer.trash.enable`."""
     history_days: PositiveInt = 90

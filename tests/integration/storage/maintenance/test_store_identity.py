@@ -25,6 +25,8 @@ from aquifer_core.formats.batches.record_batch import iter_headers
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.adapters.store_guard import StoreGuard
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
+from aquifer_metadata.app import running_server
+from aquifer_metadata.settings import RemoteLogSettings
 from aquifer_rpc.channel import connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
@@ -35,6 +37,7 @@ from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.wal.keys import WalKeys
 from contract.remote_storage_manager import copied, joined
 from fixtures.faulty_s3 import Fault
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
 from fixtures.storage.linked_storage import linked_services
 from psycopg import AsyncConnection
@@ -71,19 +74,28 @@ async def test_another_bucket_or_prefix_is_refused(services, tmp_path, wrong, fi
     ]
 
 
-async def test_a_trash_is_promised_only_once_storage_has_used_the_metadata_service(services):
-    async with services.storage(endpoints="none"):
-        assert "Deleted segments do not" in " ".join(
-            (await services.admin.run("trash", "list")).out.split()
-        )
-    async with services.storage() as storage:
-        await services.tier(storage)
-        assert "Deleted segments do not" not in " ".join(
-            (await services.admin.run("trash", "list")).out.split()
-        )
-    with pytest.raises(InvalidConfigurationError, match="deletions skip the trash"):
+async def test_a_trash_is_promised_only_once_storage_has_used_the_metadata_service(
+    metadata_dsn, tmp_path
+):
+    async def promises():
+        listed = await services.admin.run("trash", "list")
+        text = " ".join(listed.out.split())
+        assert "stay in the trash for" in text
+        return "Deleted segments do not" not in text
+
+    settings = metadata_settings(metadata_dsn).model_copy(
+        update={"remote_log": RemoteLogSettings(undelete_grace_s=60)}
+    )
+    async with (
+        running_server(settings) as server,
+        linked_services(f"127.0.0.1:{server.port}", tmp_path) as services,
+    ):
         async with services.storage(endpoints="none"):
-            pass
+            assert not await promises()
+        async with services.storage() as storage:
+            await services.tier(storage)
+            assert await promises()
+        await assert_refused(services, "deletions skip the trash", endpoints="none")
 
 
 @pytest.mark.parametrize(

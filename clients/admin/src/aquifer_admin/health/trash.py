@@ -37,6 +37,6 @@ async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
         notice = f"Deleted topics, such as {losing[0].name}, lack {missing}, as after a full disk gave them up; see `aquifer trash list`."
     elif count:
         notice = f"The trash has {counted(count, 'deleted topic')}; see `aquifer trash list`."
-    elif not (state.grace_ms or state.is_chosen):
+    elif state.grace_ms and state.lacks_storage:
         notice = grace_text(state)
     return TrashSummary(grace_ms=state.grace_ms, deleted_topics=count, notice=notice)

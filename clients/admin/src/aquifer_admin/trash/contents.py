@@ -117,12 +117,7 @@ def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
             f"Deleted topics, and the deleted records of tiered and diskless topics, stay in the trash for {as_duration(state.grace_ms)}."
             " Retention and DeleteRecords in other topics are final."
         )
-    if state.is_chosen:
-        return f"Deletions are final, because {GRACE_VARIABLE} is 0."
-    return (
-        "Deletions are final, because this cluster is older than the trash. To choose, set"
-        f" {GRACE_VARIABLE} for the metadata service: 86400 keeps them a day, and 0 leaves them final."
-    )
+    return f"Deletions are final, because {GRACE_VARIABLE} is 0."
 
 
 async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[DeletedTopic]:

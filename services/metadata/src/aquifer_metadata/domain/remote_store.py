@@ -32,9 +32,7 @@ class RemoteStore(Protocol):
     async def binding(self) -> StoreBinding | None:
         """The store that metadata describes."""
 
-    async def bind(
-        self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
-    ) -> None:
+    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         """Replaces the expected binding, or raises `ConcurrentUpdateError`."""
 
     async def new_store_id(self, location: str) -> tuple[StoreBinding | None, str]:

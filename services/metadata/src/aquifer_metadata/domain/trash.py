@@ -42,18 +42,17 @@ class TrashPolicy:
     """The settings of the trash.
 
     Attributes:
-        grace_ms: The configured grace period; None to use the cluster's default.
+        grace_ms: The configured grace period; None to use the default.
         final_topics: Matches the names of topics that opt out.
     """
 
     grace_ms: int | None = None
     final_topics: re.Pattern[str] | None = None
 
-    def rules(self, *, by_default: bool) -> TrashRules:
-        """Returns which topics have a trash. `by_default` says that the cluster is not older than the trash."""
-        default_ms = DEFAULT_GRACE_MS if by_default else 0
+    def rules(self) -> TrashRules:
+        """Returns which topics have a trash."""
         return TrashRules(
-            grace_ms=default_ms if self.grace_ms is None else self.grace_ms,
+            grace_ms=DEFAULT_GRACE_MS if self.grace_ms is None else self.grace_ms,
             final_topics=self.final_topics.pattern if self.final_topics else "",
         )
 

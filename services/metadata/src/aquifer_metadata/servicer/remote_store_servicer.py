@@ -52,9 +52,7 @@ class RemoteStoreServicer(RemoteStoreServiceServicer):
     ) -> pb.PutStoreBindingResponse:
         STORE_BINDING.check(max(len(request.binding.store_id), len(request.binding.location)))
         expected = _binding(request.expected) if request.HasField("expected") else None
-        await self._store.bind(
-            _binding(request.binding), expected, predates_trash=request.predates_trash
-        )
+        await self._store.bind(_binding(request.binding), expected)
         return pb.PutStoreBindingResponse()
 
     async def SampleSegments(

@@ -107,22 +107,12 @@ class GrpcMetadataView:
             for name in names
         ]
 
-    async def bind(
-        self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
-    ) -> None:
+    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         request = pb.PutStoreBindingRequest(
             binding=pb.StoreBinding(**asdict(binding)),
             expected=pb.StoreBinding(**asdict(expected)) if expected else None,
-            predates_trash=predates_trash,
         )
         await call_unary(self._store.PutStoreBinding, request)
-
-    async def has_trash_by_default(self) -> bool:
-        """Returns False if the metadata service predates the trash."""
-        with if_unimplemented():
-            response = await call_unary(self._trash.DescribeTrash, trash_pb.DescribeTrashRequest())
-            return bool(response.is_on_by_default)
-        return False
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
         """Keeps nothing if the metadata service predates the trash. Concurrent calls share requests."""

@@ -26,7 +26,7 @@ from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_par
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.aquifer/metadata/v1/remote_store_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"2\n\x0cStoreBinding\x12\x10\n\x08store_id\x18\x01 \x01(\t\x12\x10\n\x08location\x18\x02 \x01(\t\".\n\x16GetStoreBindingRequest\x12\x14\n\x0cnew_location\x18\x01 \x01(\t\"c\n\x17GetStoreBindingResponse\x12\x32\n\x07\x62inding\x18\x01 \x01(\x0b\x32!.aquifer.metadata.v1.StoreBinding\x12\x14\n\x0cnew_store_id\x18\x02 \x01(\t\"\x99\x01\n\x16PutStoreBindingRequest\x12\x32\n\x07\x62inding\x18\x01 \x01(\x0b\x32!.aquifer.metadata.v1.StoreBinding\x12\x33\n\x08\x65xpected\x18\x02 \x01(\x0b\x32!.aquifer.metadata.v1.StoreBinding\x12\x16\n\x0epredates_trash\x18\x03 \x01(\x08\"\x19\n\x17PutStoreBindingResponse\"(\n\x14\x44\x65scribeOwnerRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\"\x88\x01\n\x15\x44\x65scribeOwnerResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x0f\n\x07running\x18\x03 \x01(\x08\x12\x11\n\thas_topic\x18\x04 \x01(\x08\x12\x16\n\x0estorage_claims\x18\x05 \x01(\x08\x12\x0e\n\x06is_new\x18\x06 \x01(\x08\"1\n\x15SampleSegmentsRequest\x12\x18\n\x10with_coordinated\x18\x01 \x01(\x08\"\x9d\x01\n\x16SampleSegmentsResponse\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x11\n\twal_files\x18\x03 \x03(\t\x12\x1d\n\x15\x63oordinated_wal_files\x18\x04 \x03(\t\"1\n\x1bListStalledDeletionsRequest\x12\x12\n\nmin_age_ms\x18\x01 \x01(\x03\"]\n\x1cListStalledDeletionsResponse\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\",\n\x1bListRemotePartitionsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"l\n\x1cListRemotePartitionsResponse\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0chas_segments\x18\x02 \x01(\x08\"\'\n\x16ListRemoteUsageRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\xb3\x02\n\x0bRemoteUsage\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x10\n\x08segments\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\x12\x18\n\x10\x66irst_size_bytes\x18\x06 \x01(\x03\x12\x18\n\x10\x66irst_end_offset\x18\x07 \x01(\x03\x12\x1a\n\x12\x66irst_timestamp_ms\x18\x08 \x01(\x03\x12\x19\n\x11unmerged_segments\x18\t \x01(\x03\x12\x19\n\x11uncompacted_bytes\x18\n \x01(\x03\x12\x16\n\x0ereplaced_bytes\x18\x0b \x01(\x03\"O\n\x17ListRemoteUsageResponse\x12\x34\n\npartitions\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.RemoteUsage\"C\n\x16\x41\x64mitNewClusterRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x15\n\rstore_is_used\x18\x02 \x01(\x08\"\x19\n\x17\x41\x64mitNewClusterResponse2\x9f\x07\n\x12RemoteStoreService\x12l\n\x0fGetStoreBinding\x12+.aquifer.metadata.v1.GetStoreBindingRequest\x1a,.aquifer.metadata.v1.GetStoreBindingResponse\x12l\n\x0fPutStoreBinding\x12+.aquifer.metadata.v1.PutStoreBindingRequest\x1a,.aquifer.metadata.v1.PutStoreBindingResponse\x12\x66\n\rDescribeOwner\x12).aquifer.metadata.v1.DescribeOwnerRequest\x1a*.aquifer.metadata.v1.DescribeOwnerResponse\x12i\n\x0eSampleSegments\x12*.aquifer.metadata.v1.SampleSegmentsRequest\x1a+.aquifer.metadata.v1.SampleSegmentsResponse\x12}\n\x14ListStalledDeletions\x12\x30.aquifer.metadata.v1.ListStalledDeletionsRequest\x1a\x31.aquifer.metadata.v1.ListStalledDeletionsResponse0\x01\x12}\n\x14ListRemotePartitions\x12\x30.aquifer.metadata.v1.ListRemotePartitionsRequest\x1a\x31.aquifer.metadata.v1.ListRemotePartitionsResponse0\x01\x12n\n\x0fListRemoteUsage\x12+.aquifer.metadata.v1.ListRemoteUsageRequest\x1a,.aquifer.metadata.v1.ListRemoteUsageResponse0\x01\x12l\n\x0f\x41\x64mitNewCluster\x12+.aquifer.metadata.v1.AdmitNewClusterRequest\x1a,.aquifer.metadata.v1.AdmitNewClusterResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.aquifer/metadata/v1/remote_store_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"2\n\x0cStoreBinding\x12\x10\n\x08store_id\x18\x01 \x01(\t\x12\x10\n\x08location\x18\x02 \x01(\t\".\n\x16GetStoreBindingRequest\x12\x14\n\x0cnew_location\x18\x01 \x01(\t\"c\n\x17GetStoreBindingResponse\x12\x32\n\x07\x62inding\x18\x01 \x01(\x0b\x32!.aquifer.metadata.v1.StoreBinding\x12\x14\n\x0cnew_store_id\x18\x02 \x01(\t\"\x87\x01\n\x16PutStoreBindingRequest\x12\x32\n\x07\x62inding\x18\x01 \x01(\x0b\x32!.aquifer.metadata.v1.StoreBinding\x12\x33\n\x08\x65xpected\x18\x02 \x01(\x0b\x32!.aquifer.metadata.v1.StoreBindingJ\x04\x08\x03\x10\x04\"\x19\n\x17PutStoreBindingResponse\"(\n\x14\x44\x65scribeOwnerRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\"\x88\x01\n\x15\x44\x65scribeOwnerResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x0f\n\x07running\x18\x03 \x01(\x08\x12\x11\n\thas_topic\x18\x04 \x01(\x08\x12\x16\n\x0estorage_claims\x18\x05 \x01(\x08\x12\x0e\n\x06is_new\x18\x06 \x01(\x08\"1\n\x15SampleSegmentsRequest\x12\x18\n\x10with_coordinated\x18\x01 \x01(\x08\"\x9d\x01\n\x16SampleSegmentsResponse\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x11\n\twal_files\x18\x03 \x03(\t\x12\x1d\n\x15\x63oordinated_wal_files\x18\x04 \x03(\t\"1\n\x1bListStalledDeletionsRequest\x12\x12\n\nmin_age_ms\x18\x01 \x01(\x03\"]\n\x1cListStalledDeletionsResponse\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\",\n\x1bListRemotePartitionsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"l\n\x1cListRemotePartitionsResponse\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x14\n\x0chas_segments\x18\x02 \x01(\x08\"\'\n\x16ListRemoteUsageRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\xb3\x02\n\x0bRemoteUsage\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x10\n\x08segments\x18\x02 \x01(\x03\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\x12\x18\n\x10\x66irst_size_bytes\x18\x06 \x01(\x03\x12\x18\n\x10\x66irst_end_offset\x18\x07 \x01(\x03\x12\x1a\n\x12\x66irst_timestamp_ms\x18\x08 \x01(\x03\x12\x19\n\x11unmerged_segments\x18\t \x01(\x03\x12\x19\n\x11uncompacted_bytes\x18\n \x01(\x03\x12\x16\n\x0ereplaced_bytes\x18\x0b \x01(\x03\"O\n\x17ListRemoteUsageResponse\x12\x34\n\npartitions\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.RemoteUsage\"C\n\x16\x41\x64mitNewClusterRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x15\n\rstore_is_used\x18\x02 \x01(\x08\"\x19\n\x17\x41\x64mitNewClusterResponse2\x9f\x07\n\x12RemoteStoreService\x12l\n\x0fGetStoreBinding\x12+.aquifer.metadata.v1.GetStoreBindingRequest\x1a,.aquifer.metadata.v1.GetStoreBindingResponse\x12l\n\x0fPutStoreBinding\x12+.aquifer.metadata.v1.PutStoreBindingRequest\x1a,.aquifer.metadata.v1.PutStoreBindingResponse\x12\x66\n\rDescribeOwner\x12).aquifer.metadata.v1.DescribeOwnerRequest\x1a*.aquifer.metadata.v1.DescribeOwnerResponse\x12i\n\x0eSampleSegments\x12*.aquifer.metadata.v1.SampleSegmentsRequest\x1a+.aquifer.metadata.v1.SampleSegmentsResponse\x12}\n\x14ListStalledDeletions\x12\x30.aquifer.metadata.v1.ListStalledDeletionsRequest\x1a\x31.aquifer.metadata.v1.ListStalledDeletionsResponse0\x01\x12}\n\x14ListRemotePartitions\x12\x30.aquifer.metadata.v1.ListRemotePartitionsRequest\x1a\x31.aquifer.metadata.v1.ListRemotePartitionsResponse0\x01\x12n\n\x0fListRemoteUsage\x12+.aquifer.metadata.v1.ListRemoteUsageRequest\x1a,.aquifer.metadata.v1.ListRemoteUsageResponse0\x01\x12l\n\x0f\x41\x64mitNewCluster\x12+.aquifer.metadata.v1.AdmitNewClusterRequest\x1a,.aquifer.metadata.v1.AdmitNewClusterResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,35 +40,35 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETSTOREBINDINGRESPONSE']._serialized_start=239
   _globals['_GETSTOREBINDINGRESPONSE']._serialized_end=338
   _globals['_PUTSTOREBINDINGREQUEST']._serialized_start=341
-  _globals['_PUTSTOREBINDINGREQUEST']._serialized_end=494
-  _globals['_PUTSTOREBINDINGRESPONSE']._serialized_start=496
-  _globals['_PUTSTOREBINDINGRESPONSE']._serialized_end=521
-  _globals['_DESCRIBEOWNERREQUEST']._serialized_start=523
-  _globals['_DESCRIBEOWNERREQUEST']._serialized_end=563
-  _globals['_DESCRIBEOWNERRESPONSE']._serialized_start=566
-  _globals['_DESCRIBEOWNERRESPONSE']._serialized_end=702
-  _globals['_SAMPLESEGMENTSREQUEST']._serialized_start=704
-  _globals['_SAMPLESEGMENTSREQUEST']._serialized_end=753
-  _globals['_SAMPLESEGMENTSRESPONSE']._serialized_start=756
-  _globals['_SAMPLESEGMENTSRESPONSE']._serialized_end=913
-  _globals['_LISTSTALLEDDELETIONSREQUEST']._serialized_start=915
-  _globals['_LISTSTALLEDDELETIONSREQUEST']._serialized_end=964
-  _globals['_LISTSTALLEDDELETIONSRESPONSE']._serialized_start=966
-  _globals['_LISTSTALLEDDELETIONSRESPONSE']._serialized_end=1059
-  _globals['_LISTREMOTEPARTITIONSREQUEST']._serialized_start=1061
-  _globals['_LISTREMOTEPARTITIONSREQUEST']._serialized_end=1105
-  _globals['_LISTREMOTEPARTITIONSRESPONSE']._serialized_start=1107
-  _globals['_LISTREMOTEPARTITIONSRESPONSE']._serialized_end=1215
-  _globals['_LISTREMOTEUSAGEREQUEST']._serialized_start=1217
-  _globals['_LISTREMOTEUSAGEREQUEST']._serialized_end=1256
-  _globals['_REMOTEUSAGE']._serialized_start=1259
-  _globals['_REMOTEUSAGE']._serialized_end=1566
-  _globals['_LISTREMOTEUSAGERESPONSE']._serialized_start=1568
-  _globals['_LISTREMOTEUSAGERESPONSE']._serialized_end=1647
-  _globals['_ADMITNEWCLUSTERREQUEST']._serialized_start=1649
-  _globals['_ADMITNEWCLUSTERREQUEST']._serialized_end=1716
-  _globals['_ADMITNEWCLUSTERRESPONSE']._serialized_start=1718
-  _globals['_ADMITNEWCLUSTERRESPONSE']._serialized_end=1743
-  _globals['_REMOTESTORESERVICE']._serialized_start=1746
-  _globals['_REMOTESTORESERVICE']._serialized_end=2673
+  _globals['_PUTSTOREBINDINGREQUEST']._serialized_end=476
+  _globals['_PUTSTOREBINDINGRESPONSE']._serialized_start=478
+  _globals['_PUTSTOREBINDINGRESPONSE']._serialized_end=503
+  _globals['_DESCRIBEOWNERREQUEST']._serialized_start=505
+  _globals['_DESCRIBEOWNERREQUEST']._serialized_end=545
+  _globals['_DESCRIBEOWNERRESPONSE']._serialized_start=548
+  _globals['_DESCRIBEOWNERRESPONSE']._serialized_end=684
+  _globals['_SAMPLESEGMENTSREQUEST']._serialized_start=686
+  _globals['_SAMPLESEGMENTSREQUEST']._serialized_end=735
+  _globals['_SAMPLESEGMENTSRESPONSE']._serialized_start=738
+  _globals['_SAMPLESEGMENTSRESPONSE']._serialized_end=895
+  _globals['_LISTSTALLEDDELETIONSREQUEST']._serialized_start=897
+  _globals['_LISTSTALLEDDELETIONSREQUEST']._serialized_end=946
+  _globals['_LISTSTALLEDDELETIONSRESPONSE']._serialized_start=948
+  _globals['_LISTSTALLEDDELETIONSRESPONSE']._serialized_end=1041
+  _globals['_LISTREMOTEPARTITIONSREQUEST']._serialized_start=1043
+  _globals['_LISTREMOTEPARTITIONSREQUEST']._serialized_end=1087
+  _globals['_LISTREMOTEPARTITIONSRESPONSE']._serialized_start=1089
+  _globals['_LISTREMOTEPARTITIONSRESPONSE']._serialized_end=1197
+  _globals['_LISTREMOTEUSAGEREQUEST']._serialized_start=1199
+  _globals['_LISTREMOTEUSAGEREQUEST']._serialized_end=1238
+  _globals['_REMOTEUSAGE']._serialized_start=1241
+  _globals['_REMOTEUSAGE']._serialized_end=1548
+  _globals['_LISTREMOTEUSAGERESPONSE']._serialized_start=1550
+  _globals['_LISTREMOTEUSAGERESPONSE']._serialized_end=1629
+  _globals['_ADMITNEWCLUSTERREQUEST']._serialized_start=1631
+  _globals['_ADMITNEWCLUSTERREQUEST']._serialized_end=1698
+  _globals['_ADMITNEWCLUSTERRESPONSE']._serialized_start=1700
+  _globals['_ADMITNEWCLUSTERRESPONSE']._serialized_end=1725
+  _globals['_REMOTESTORESERVICE']._serialized_start=1728
+  _globals['_REMOTESTORESERVICE']._serialized_end=2655
 # @@protoc_insertion_point(module_scope)

@@ -104,9 +104,6 @@ class PutStoreBindingRequest(_message.Message):
 
     BINDING_FIELD_NUMBER: _builtins.int
     EXPECTED_FIELD_NUMBER: _builtins.int
-    PREDATES_TRASH_FIELD_NUMBER: _builtins.int
-    predates_trash: _builtins.bool
-    """The store is older than the trash. A database that had no binding then gets no trash by default."""
     @_builtins.property
     def binding(self) -> Global___StoreBinding:
         """The new binding."""
@@ -120,11 +117,10 @@ class PutStoreBindingRequest(_message.Message):
         *,
         binding: Global___StoreBinding | None = ...,
         expected: Global___StoreBinding | None = ...,
-        predates_trash: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding", "expected", b"expected"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding", "expected", b"expected", "predates_trash", b"predates_trash"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["binding", b"binding", "expected", b"expected"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -79,21 +79,15 @@ class DescribeTrashResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     GRACE_MS_FIELD_NUMBER: _builtins.int
-    IS_CHOSEN_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
-    IS_ON_BY_DEFAULT_FIELD_NUMBER: _builtins.int
     FINAL_TOPICS_FIELD_NUMBER: _builtins.int
     TOPIC_KEEP_MS_FIELD_NUMBER: _builtins.int
     RECORDS_KEEP_MS_FIELD_NUMBER: _builtins.int
     LACKS_STORAGE_FIELD_NUMBER: _builtins.int
     grace_ms: _builtins.int
     """How long deleted data is kept; 0 if deletions are final."""
-    is_chosen: _builtins.bool
-    """The period is configured. Otherwise it is the default."""
     cluster_id: _builtins.str
     """Cluster id."""
-    is_on_by_default: _builtins.bool
-    """The default is 24 hours. It is 0 if the database or the store is older than the trash."""
     final_topics: _builtins.str
     """A regular expression for the whole names of topics that skip the trash; empty for none."""
     topic_keep_ms: _builtins.int
@@ -106,9 +100,7 @@ class DescribeTrashResponse(_message.Message):
         self,
         *,
         grace_ms: _builtins.int = ...,
-        is_chosen: _builtins.bool = ...,
         cluster_id: _builtins.str = ...,
-        is_on_by_default: _builtins.bool = ...,
         final_topics: _builtins.str = ...,
         topic_keep_ms: _builtins.int = ...,
         records_keep_ms: _builtins.int = ...,
@@ -116,7 +108,7 @@ class DescribeTrashResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "final_topics", b"final_topics", "grace_ms", b"grace_ms", "is_chosen", b"is_chosen", "is_on_by_default", b"is_on_by_default", "lacks_storage", b"lacks_storage", "records_keep_ms", b"records_keep_ms", "topic_keep_ms", b"topic_keep_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "final_topics", b"final_topics", "grace_ms", b"grace_ms", "lacks_storage", b"lacks_storage", "records_keep_ms", b"records_keep_ms", "topic_keep_ms", b"topic_keep_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

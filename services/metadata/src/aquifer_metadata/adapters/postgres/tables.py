@@ -202,8 +202,8 @@ cluster = _table(
     Column("defaults_change_at", DateTime(timezone=True)),
     # When the deletion of the last forgotten topic finished.
     Column("forgotten_ms", BigInteger, nullable=False, server_default="0"),
-    # True if neither the database nor the store is older than the trash.
-    Column("trash_by_default", Boolean, nullable=False, server_default="false"),
+    # Always true. Replicas of 0.7.0 and earlier read it while they serve beside newer ones.
+    Column("trash_by_default", Boolean, nullable=False, server_default="true"),
     # The number of versions that only began a WAL epoch.
     Column("idle_versions", BigInteger, nullable=False, server_default="0"),
     # No transaction coordinator remembers a higher leader epoch of a deleted topic.

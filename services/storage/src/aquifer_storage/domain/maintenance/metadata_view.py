@@ -24,13 +24,8 @@ class MetadataView(BulkDeletion, Protocol):
     async def binding(self) -> StoreBinding | None:
         """The store that metadata describes; may raise `BindingUnsupportedError`."""
 
-    async def bind(
-        self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
-    ) -> None:
+    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
-
-    async def has_trash_by_default(self) -> bool:
-        """Whether the trash is on by default, as it is in clusters that were created after it was introduced."""
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
         """What to do with a segment that is being deleted; see the contract of TrashService."""

@@ -31,7 +31,6 @@ from aquifer_storage.domain.ports import ObjectStore
 logger = structlog.get_logger(__name__)
 
 _MARKER: Final = INTERNAL_FOLDER + "store.json"
-_TRASH_BY_DEFAULT: Final = "trash_by_default"
 
 
 class StoreIdentity:
@@ -64,7 +63,6 @@ class StoreIdentity:
         self._marker = keys.prefix + _MARKER
         self._lock = asyncio.Lock()
         self._has_result = False
-        self._is_trash_default = False
         self.mismatch: str | None = None
 
     @property
@@ -131,7 +129,7 @@ class StoreIdentity:
             return self._explain(cause)
         binding = StoreBinding(store_id=store_id, location=self._location)
         if is_starting and binding != bound:
-            await self._metadata.bind(binding, bound, predates_trash=not self._is_trash_default)
+            await self._metadata.bind(binding, bound)
             logger.info("store_bound", store_id=binding.store_id, location=binding.location)
         return None
 
@@ -184,15 +182,11 @@ class StoreIdentity:
 
     async def _read_id(self) -> str:
         fields = JsonFields.parse(await self._objects.get(self._marker), self._marker)
-        self._is_trash_default = fields.has(_TRASH_BY_DEFAULT)
         return fields.text("store_id")
 
     async def _create_id(self, bound: StoreBinding | None) -> str:
         store_id = await self._metadata.new_store_id(self._location, bound)
         document = {"format_version": 1, "store_id": store_id}
-        # The store remembers this, because a database that replaces a lost one looks new.
-        if await self._metadata.has_trash_by_default():
-            document[_TRASH_BY_DEFAULT] = True
         await self._objects.create(self._marker, json.dumps(document).encode())
         return await self._read_id()  # another cluster may have won
 

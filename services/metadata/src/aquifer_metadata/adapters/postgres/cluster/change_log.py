@@ -139,7 +139,6 @@ async def initialize_cluster(database: Database) -> None:
                 cluster_id=str(KafkaUuid.random()),
                 version=1,
                 admission="new",
-                trash_by_default=True,
             )
             .on_conflict_do_nothing()
         )

@@ -66,7 +66,6 @@ from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
-    cluster,
     remote_log_partition,
     remote_log_segment,
     topic,
@@ -359,8 +358,7 @@ class SqlTopicStore:
     ) -> None:
         """Deletes topics, given as names by id. Those with a trash go there."""
         connection, now_ms = changes.connection, self._clock.now_ms()
-        by_default = await connection.scalar(select(cluster.c.trash_by_default))
-        rules = self._trash.rules(by_default=bool(by_default))
+        rules = self._trash.rules()
         kept = {key for key, name in names.items() if rules.grace_ms_of(name, configs[key])}
         hosted = await deleted_topics.keep(connection, kept, now_ms=now_ms, grace_ms=rules.grace_ms)
         unhosted = {key: names[key] for key in names if key not in hosted}

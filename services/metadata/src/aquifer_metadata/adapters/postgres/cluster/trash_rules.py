@@ -33,19 +33,19 @@ class BrokerTrashRules:
         self._read_s = -math.inf
         self._version = 0
 
-    def rules(self, *, by_default: bool) -> TrashRules:
+    def rules(self) -> TrashRules:
         """Returns the rules. Brokers only ask whether a grace period is above 0."""
-        rules = self._policy.rules(by_default=by_default)
+        rules = self._policy.rules()
         return TrashRules(grace_ms=max(rules.grace_ms, 1)) if self._is_owing else rules
 
-    async def refresh(self, version: int, *, by_default: bool) -> None:
+    async def refresh(self, version: int) -> None:
         """Looks whether such deletions are left. Once none is, only a restart or a rebuild can bring more."""
         if abs(version - self._version) > _REBUILD_JUMP:
             self._is_owing, self._read_s = True, -math.inf
         self._version = version
         if not self._is_owing or self._clock.monotonic_s() < self._read_s + _INTERVAL_S:
             return
-        rules = self._policy.rules(by_default=by_default)
+        rules = self._policy.rules()
         if rules.grace_ms and not rules.final_topics:
             self._is_owing = False
             return

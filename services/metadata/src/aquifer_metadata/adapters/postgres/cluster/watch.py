@@ -33,9 +33,7 @@ _KEPT_S: Final = 15.0
 _NOTIFIED_POLL_S: Final = 1.0
 _EARLY_S: Final = 0.002
 """A timer may end this early, and must not cause a second poll."""
-_HEAD: Final = DriverStatement(
-    f"SELECT version, concat(cluster_id, {SERVER_RUN}), trash_by_default FROM cluster"
-)
+_HEAD: Final = DriverStatement(f"SELECT version, concat(cluster_id, {SERVER_RUN}) FROM cluster")
 
 
 class _Position(NamedTuple):
@@ -141,9 +139,9 @@ class SqlClusterWatch:
         # All watchers wait for this read, and the signs of life that they get keep them from starting again.
         async with self._database.deadline(statements=1):
             rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
-        version, server, has_trash = rows[0] if rows else (0, "", False)
-        await self._trash.refresh(version, by_default=has_trash)
-        self._trash_rules = self._trash.rules(by_default=has_trash)
+        version, server = rows[0] if rows else (0, "")
+        await self._trash.refresh(version)
+        self._trash_rules = self._trash.rules()
         origin = server, self._database.connections_opened
         is_continued = origin == self._origin and version >= self._version
         recent = list(self._kept.items())[-_KEPT_DELTAS:] if is_continued else []
@@ -211,5 +209,5 @@ def _completed(update: ClusterUpdate, head: Row[Any], trash: BrokerTrashRules) -
         wal_epoch=head.wal_epoch,
         wal_floor=head.wal_floor,
         defaults=tuple(ClusterDefault(**default) for default in head.defaults),
-        trash=trash.rules(by_default=head.trash_by_default),
+        trash=trash.rules(),
     )

@@ -36,7 +36,7 @@ _IS_UNRECORDED: Final = f"{CONFIRMED} > coalesce((k.steps -> -1 ->> 1)::bigint, 
 FATE_COLUMNS: Final = f"""q.topic_id, q.partition, coalesce(p.topic, a.topic, t.name, k.topic) AS topic, t.configs, k.start_offset, k.steps,
   {_REPORTED} AS reported_offset, {CONFIRMED} AS confirmed_offset,
   p.earliest_log_offset, p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
-  (SELECT trash_by_default FROM cluster), {DATABASE_NOW_MS} AS now_ms, CASE WHEN {_IS_UNRECORDED} THEN (
+  {DATABASE_NOW_MS} AS now_ms, CASE WHEN {_IS_UNRECORDED} THEN (
     SELECT max(timestamp_ms) FROM remote_log_segment_event x
     WHERE (x.topic_id, x.partition, x.earliest_log_offset) = (q.topic_id, q.partition, {CONFIRMED})) END AS moved_ms"""
 FATE_JOINS: Final = f"""LEFT JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN kept_start k USING (topic_id, partition)
@@ -220,7 +220,7 @@ class Fates:
 
     def grace_ms(self, row: Row[Any]) -> int:
         """Returns the grace period of what is deleted now."""
-        rules = self._policy.rules(by_default=bool(row.trash_by_default))
+        rules = self._policy.rules()
         return rules.grace_ms_of(row.topic or "", row.configs or {})
 
     def earlier_ms(self, row: Row[Any]) -> int:

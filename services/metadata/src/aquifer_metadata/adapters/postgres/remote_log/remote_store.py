@@ -37,10 +37,6 @@ WHERE (r.store_id, r.location) IN ((:expected_id, :expected_location), (excluded
 RETURNING id
 """)
 
-_PREDATE_TRASH: Final = text(
-    "UPDATE cluster SET trash_by_default = false WHERE NOT EXISTS (SELECT FROM remote_store)"
-)
-
 # `xmin` changes with every write of the row, so a store that is adopted at an earlier location gets a new id.
 _ID_SEED: Final = text("""
 SELECT c.cluster_id, r.xmin::text AS revision, r.store_id, r.location FROM cluster c LEFT JOIN remote_store r ON true
@@ -146,9 +142,7 @@ class SqlRemoteStore:
         row = await self._read_cluster(_WAL_SAMPLE)
         return row["cluster_id"], row["names"]
 
-    async def bind(
-        self, binding: StoreBinding, expected: StoreBinding | None, *, predates_trash: bool = False
-    ) -> None:
+    async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         if not binding.location.startswith(("s3://", "gs://", "az://", "file:///")):
             raise InvalidRequestError(
                 f"invalid store location {binding.location!r}; use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file://ROOT/PREFIX"
@@ -161,8 +155,6 @@ class SqlRemoteStore:
         }
 
         async def work(connection: AsyncConnection) -> object:
-            if predates_trash:
-                await connection.execute(_PREDATE_TRASH)
             return await connection.scalar(_BIND, values)
 
         if await self._database.write(work) is None:

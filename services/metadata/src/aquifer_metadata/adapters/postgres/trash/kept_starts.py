@@ -103,7 +103,7 @@ class SqlKeptStarts:
             owed_ms=owed_ms,
             is_below_start=bool(kept.steps),
         )
-        most_ms = keep_ms(segment, self._policy.rules(by_default=bool(row.trash_by_default)))
+        most_ms = keep_ms(segment, self._policy.rules())
         until_ms = min([row.now_ms + most_ms, *(step.until_ms for step in kept.steps[:1])])
         # The segments of a deleted partition leave whole, so it keeps nothing in place.
         has_trash = row.is_tiered and (kept.steps or self._fates.grace_ms(row))

@@ -116,7 +116,7 @@ _UNCOMPACTED: Final = text(
     f"""SELECT {uncompacted_for_ms("CAST(:configs AS jsonb)", f"topic_id = :topic_id AND state = {_FINISHED}")}"""
 )
 _CLUSTER: Final = text("""
-SELECT cluster_id, trash_by_default AS is_on_by_default, NOT EXISTS (SELECT FROM remote_store) AS lacks_storage FROM cluster
+SELECT cluster_id, NOT EXISTS (SELECT FROM remote_store) AS lacks_storage FROM cluster
 """)
 _HIDE_AGAIN_S: Final = 30.0
 
@@ -141,9 +141,8 @@ class SqlTrashStore:
     ) -> pb.DescribeTrashResponse:
         if not (rows := await self.database.rows(_CLUSTER)):
             raise change_log.not_initialized()
-        rules = self.policy.rules(by_default=rows[0].is_on_by_default)
+        rules = self.policy.rules()
         state = pb.DescribeTrashResponse(**rows[0]._asdict(), **asdict(rules))
-        state.is_chosen = self.policy.grace_ms is not None
         if not name:
             return state
         values = {"topic_id": topic_id and to_uuid(topic_id), "configs": json.dumps(configs)}
@@ -225,7 +224,7 @@ class SqlTrashStore:
             await changes.finish()
 
     def _disposal(self, partition: TopicIdPartition, row: Row[Any]) -> Disposal:
-        rules = self.policy.rules(by_default=row.trash_by_default)
+        rules = self.policy.rules()
         is_known, now_ms = row.end_offset is not None, self._fates.earlier_ms(row)
         kept = self._fates.current(row)
         segment = DeletedSegment(
