@@ -88,6 +88,8 @@ class EmbeddedPostgres:
         programs = self._programs or postgres_programs.programs_of_data(self.root) or _BINARIES
         user = unprivileged_user(self._data_dir, (programs / "postgres", programs / "initdb"))
         settings = {**_SETTINGS, "port": str(self._port.number)}
+        if sys.platform == "darwin":  # There, the default does not flush the drive's cache.
+            settings |= {"wal_sync_method": "fsync_writethrough"}
         if not self._fsync:
             settings |= _SETTINGS_WITHOUT_FSYNC
         flags = [part for key, value in settings.items() for part in ("-c", f"{key}={value}")]
