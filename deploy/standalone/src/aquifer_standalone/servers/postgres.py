@@ -4,6 +4,7 @@ import os
 import secrets
 import shutil
 import signal
+import sys
 from functools import partial
 from pathlib import Path
 
