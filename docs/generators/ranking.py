@@ -4,6 +4,7 @@ import re
 
 MOST_IMPORTANT = {
     "diskless.enable": "`true` makes a [coordinated topic](../concepts.md), whose records need no broker's disk.",
+    "diskless.mode": "`leader` makes it a [leader-based topic](../side/leader-based-topics.md) instead, which needs the brokers' disks.",
     "remote.storage.enable": "Makes a classic topic a tiered one.",
     "retention.ms": "Records are deleted after this many milliseconds, also from the bucket.",
     "local.retention.ms": "Tiering frees no disk space until this is shorter than `retention.ms`.",
