@@ -16,8 +16,8 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
     WatchClusterMetadataResponse,
 )
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.cluster_metadata._protection import withheld_findings
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
+from aquifer_core.config._withholding import withheld_findings
 from aquifer_core.errors import UnavailableError
 from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, KnownBounds
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets

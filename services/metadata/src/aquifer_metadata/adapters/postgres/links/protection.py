@@ -5,17 +5,17 @@ from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata._links import ACLS, ENFORCED_ACLS_FEATURE
-from aquifer_core.cluster_metadata._protection import Guard
 from aquifer_core.config._linked import LINKED
 from aquifer_core.config._protection import PROTECTED
+from aquifer_core.config._withholding import Guard
 from aquifer_core.errors import PreconditionError
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
-from aquifer_metadata.adapters.postgres.cluster.protection import record_protection
 from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of, has_text_of, load_topics
 from aquifer_metadata.adapters.postgres.links.rows import own_topic
+from aquifer_metadata.adapters.postgres.read_replica.protection import record_protection
 from aquifer_metadata.adapters.postgres.tables import topic
 
 OPEN_COPIES: Final = text(f"""

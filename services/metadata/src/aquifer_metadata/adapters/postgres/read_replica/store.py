@@ -15,7 +15,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
-from aquifer_metadata.adapters.postgres.cluster.protection import record_protection
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     has_id_of,
     insert_partitions,
@@ -27,6 +26,7 @@ from aquifer_metadata.adapters.postgres.cluster.topics import insert_topics
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import source_of
+from aquifer_metadata.adapters.postgres.read_replica.protection import record_protection
 from aquifer_metadata.adapters.postgres.tables import broker, read_replica, topic, topic_partition
 from aquifer_metadata.domain.partitions import homes
 from aquifer_metadata.domain.read_replica.ports import ReadReplicaState
