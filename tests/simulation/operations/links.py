@@ -33,14 +33,15 @@ async def _promote(life, *options):
 
 @operation("linked", needs_link=True)
 async def promote(life):
-    return await _promote(life, "--clients-stopped")
+    """A terminal is asked for the operator's word."""
+    return await _promote(life)
 
 
 @operation("linked", needs_link=True, is_interrupted=False)
 async def promote_without_proof(life):
     """A script that has neither a fence nor the operator's word promotes nothing."""
     was_linked = life.is_linked and life.log.is_live and is_being_copied(life.log.configs)
-    outcome = await life.command("link", "promote", life.name)
+    outcome = await life.command("link", "promote", life.name, "--yes")
     if was_linked:
         life.claim(lambda: outcome.code != 0 and is_being_copied(life.log.configs), str(outcome))
     return "--clients-stopped" in outcome.text
