@@ -2,9 +2,7 @@
 
 from simulation.planted.planting import Bug
 
-_OLD_DISKS = (
-    "disks/single_replica+single_replica/roll_back_disks,-,produce,roll_back_disks,-,produce"
-)
+_OLD_DISKS = "disks/single_replica+single_replica/roll_back_disks,-,produce,produce,roll_back_disks,-,produce"
 _LOST_LOCAL_SEGMENT = "disks/tiered+tiered+tiered+tiered/use_defaults,hours_pass,produce,hours_pass,produce,lose_segment,accept_loss,set_local_limits"
 _CUT_OFF_BROKER = "stateless+zones/cuts/broker.to.all-storage"
 
@@ -106,7 +104,7 @@ BUGS = (
         old="each.code == FindingCode.CHECK_FAILED",
         new="each.code == FindingCode.CLOCK_WRONG",
         rule=3,
-        scenario="disks/deleted_single_replica/stop_coordinators,replace_disk,hours_pass,hours_pass,hours_pass,restore",
+        scenario="disks/single_replica/roll_back_disks,-,produce,produce,delete_topic,stop_coordinators,roll_back_disks,hours_pass,hours_pass,hours_pass,restore",
     ),
     Bug(
         name="aborted-records-are-served",
@@ -259,7 +257,7 @@ BUGS = (
         old="in _STATEMENTS:",
         new="in _STATEMENTS[:2] + _STATEMENTS[3:]:",
         rule=2,
-        scenario=_OLD_DISKS,
+        scenario="disks/deleted_single_replica/restore,roll_back_disks,-,produce,produce,roll_back_disks,-,produce",
     ),
     Bug(
         name="restore-forgets-offsets",
