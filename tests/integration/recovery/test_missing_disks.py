@@ -196,6 +196,23 @@ async def test_a_restore_names_the_records_that_were_given_up_in_the_trash(clust
     assert await cluster.produce("t", [b"next"]) == [10]
 
 
+async def test_a_namesake_in_the_trash_does_not_stand_in_for_a_missing_log(cluster):
+    await cluster.start(1)
+    await fill(cluster, {"t": "classic"}, "--partitions 4")
+    await cluster.json("aquifer topics delete t --yes")
+    await eventually(lambda: len(list(cluster.log_dir(1).glob("t-*-stray"))) == 4)
+    await cluster.json("aquifer topics create t --kind classic --partitions 4")
+    await eventually(lambda: len(list(cluster.nodes[1].services.logs.logs())) == 4)
+    await cluster.stop(1)
+    for folder in cluster.log_dir(1).glob("t-?"):
+        shutil.rmtree(folder)
+
+    await cluster.start(1)
+
+    assert not (await missing(cluster, 1, 4))["t"]["in_trash"]
+    assert not any(cluster.log_dir(1).glob("t-?"))
+
+
 async def test_wal_files_stay_until_the_loss_of_a_logs_end_is_accepted(cluster):
     await cluster.start(1)
     await fill(cluster, {"led": "leader-based"})

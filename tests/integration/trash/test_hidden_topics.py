@@ -9,7 +9,6 @@ from aquifer_admin.recovery import deleted_topic
 from aquifer_broker.log.trash_keeper import TrashKeeper
 from aquifer_broker.tiering.copy import broker_log_service
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
-from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import InvalidRequestError, PreconditionError, UnavailableError
 from confluent_kafka import Consumer
@@ -233,9 +232,7 @@ async def test_a_lost_segment_is_accepted_in_the_trash(cluster):
 
 
 @pytest.mark.wide
-async def test_a_restore_fails_if_the_broker_finds_its_log_gone_during_the_audit(
-    cluster, monkeypatch
-):
+async def test_a_restore_fails_if_the_broker_finds_its_log_gone(cluster):
     await cluster.create("classic")
     await cluster.write("classic")
     await cluster.until_errors()
@@ -245,25 +242,11 @@ async def test_a_restore_fails_if_the_broker_finds_its_log_gone_during_the_audit
     hidden = await eventually(lambda: services.partitions.find(where))
     await eventually(lambda: hidden.is_leader)
     shutil.rmtree(hidden.log.directory, ignore_errors=True)
-    is_audited, put_back, pages = asyncio.Event(), TrashKeeper.put_back, LedPartitions.pages
 
-    async def late(*arguments):
-        await is_audited.wait()
-        await asyncio.sleep(0.5)  # The audit looks while the replica is offline.
-        return await put_back(*arguments)
+    await cluster.json("aquifer trash restore classic", exit_code=1)
 
-    def noted(self, topic, version):
-        if topic:
-            is_audited.set()
-        return pages(self, topic, version)
-
-    monkeypatch.setattr(TrashKeeper, "put_back", late)
-    monkeypatch.setattr(LedPartitions, "pages", noted)
-
-    done = await cluster.json("aquifer trash restore classic", exit_code=1)
-
-    assert done["topic"] == "classic"
     await cluster.until_errors("log_missing")
+    assert not (cluster.log_dir(1) / "classic-0").exists()
 
 
 @pytest.mark.wide
@@ -300,8 +283,8 @@ async def test_a_replica_that_lost_its_log_in_the_trash_serves_once_it_is_given_
     [hidden] = await eventually(lambda: [e for e in services.partitions.hosted() if e.is_leader])
     shutil.rmtree(hidden.log.directory, ignore_errors=True)
     services.logs._trash.give_up(hidden.topic_id_partition)
-    await cluster.until_errors("log_missing")
     await cluster.json("aquifer trash restore classic", exit_code=1)
+    await cluster.until_errors("log_missing")
 
     await cluster.accept_lost_disks(1)
 

@@ -63,7 +63,7 @@ class ReplicaReporter:
 
         logs.on_log_dir_offline(from_any_thread)
         logs.on_given_up(from_any_thread)
-        logs.on_moved(self._log_moved)
+        logs.on_left_dir(self._log_left_dir)
 
     async def send_last(self) -> None:
         """Tells where the logs are, and how far the led ones have got, in case their disk does not return. It gives up after a moment."""
@@ -97,7 +97,7 @@ class ReplicaReporter:
         self._changed = None
         self.loop.wake()
 
-    def _log_moved(self, partition: TopicIdPartition) -> None:
+    def _log_left_dir(self, partition: TopicIdPartition) -> None:
         if self._changed is not None:
             self._changed.add(partition.topic_id)
         self.loop.wake()

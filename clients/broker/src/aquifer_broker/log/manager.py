@@ -92,7 +92,7 @@ class LogManager:
         self._hidden = self._trash.open_logs if self._trash else {}
         self._given_up = self._trash.given_up if self._trash else {}
         self._offline_listeners: list[Callable[[Path], None]] = []
-        self._move_listeners: list[Callable[[TopicIdPartition], None]] = []
+        self._left_dir_listeners: list[Callable[[TopicIdPartition], None]] = []
         self._config_listeners: list[Callable[[str], None]] = []
         self._maintenance = LogMaintenance(
             logs=lambda: tuple(self._logs.values()),
@@ -162,9 +162,10 @@ class LogManager:
         may_have_lost = self._may_have_lost_records or self._given_up
         return -1 if may_have_lost else self._dirs.previous_broker_epoch()
 
-    def note_missing_log(self) -> None:
-        """Notes that a log which the cluster assigns to this broker is not here, for `previous_broker_epoch`."""
+    def note_missing_log(self, partition: TopicIdPartition) -> None:
+        """Notes that a log which the cluster assigns to this broker is not here."""
         self._may_have_lost_records = True
+        self._left_dir(partition)
 
     def registered_as(self, broker_epoch: int) -> None:
         """Sets the broker epoch that a clean shutdown records (KIP-966)."""
@@ -209,6 +210,11 @@ class LogManager:
     def is_given_up_for_space(self, partition: TopicIdPartition) -> bool:
         """Whether a hidden log was given up because its disk is nearly full."""
         return self._given_up.get(partition) is not None
+
+    async def wait_in_place(self, partition: TopicIdPartition) -> None:
+        """Returns when no directory of that name is being renamed, so that `lacks` is certain until the caller next waits."""
+        async with self._locks.hold((partition.topic, partition.partition)):
+            pass
 
     def lacks(self, partition: TopicIdPartition, directory: str | None) -> bool:
         """Whether the log that the cluster has recorded in a dir is not here. A log that is not open costs a look at its directory.
@@ -460,9 +466,9 @@ class LogManager:
         """Calls the listener with the topic whenever `update_topic_config` changed a log; it must not block."""
         self._config_listeners.append(listener)
 
-    def on_moved(self, listener: Callable[[TopicIdPartition], None]) -> None:
-        """Calls the listener when a log has moved to another dir; it must not block."""
-        self._move_listeners.append(listener)
+    def on_left_dir(self, listener: Callable[[TopicIdPartition], None]) -> None:
+        """Calls the listener when a log has moved to another dir, or is found to be missing; it must not block."""
+        self._left_dir_listeners.append(listener)
 
     def on_log_dir_offline(self, listener: Callable[[Path], None]) -> None:
         """Calls the listener once for each log dir that fails; it must not block."""
@@ -480,6 +486,10 @@ class LogManager:
     def _grown(self, size_bytes: int) -> None:
         for listener in self._growth_listeners:
             listener(size_bytes)
+
+    def _left_dir(self, partition: TopicIdPartition) -> None:
+        for listener in self._left_dir_listeners:
+            listener(partition)
 
     def _copies(self, partition: TopicIdPartition) -> list[tuple[LogDir, Path]]:
         trashed = self._trash.copies(partition) if self._trash else ()
@@ -611,8 +621,7 @@ class LogManager:
         key = (log.topic_id_partition.topic, log.topic_id_partition.partition)
         source = self._dirs.dir_of(key)
         self._dirs.record_move(key, log_dir)
-        for listener in self._move_listeners:
-            listener(log.topic_id_partition)
+        self._left_dir(log.topic_id_partition)
         with source.guard:
             gone = await on_disk(source.put_aside, left, DELETE_SUFFIX)
         self._cleaner.schedule([gone], log.config.file_delete_delay_ms)

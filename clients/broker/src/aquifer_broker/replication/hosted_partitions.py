@@ -612,8 +612,9 @@ class HostedPartitions:
         """Opens a replica's log and gives it its role. Returns whether the partition now leads or follows."""
         if isinstance(hosted := self._hosted.get(_key_of(topic_id_partition, config)), Replica):
             return await self._give_role(hosted.log, info, config)
+        await self._logs.wait_in_place(topic_id_partition)
         if self._must_not_open(topic_id_partition, info):
-            self._logs.note_missing_log()
+            self._logs.note_missing_log(topic_id_partition)
             return False
         is_new = topic_id_partition not in self._known_at_start and info.leader_epoch == 0
         log = await self._logs.open_log(topic_id_partition, config, replicated=True, is_new=is_new)
