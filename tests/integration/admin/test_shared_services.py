@@ -22,7 +22,7 @@ async def test_segment_commands_cover_every_topic_with_the_name(services):
     async with services.storage() as storage:
         segments = [await services.tier(storage) for _ in range(2)]
         ids = sorted(str(each.topic_id_partition.topic_id) for each in segments)
-        for command in (["list"], ["verify", "--topic"], ["rewrap"]):
+        for command in (["list"], ["verify", "--topic"]):
             document = await services.admin.json("segments", *command, "orders")
             assert sorted(row["topic_id"] for row in document["segments"]) == ids
         document = await services.admin.json("segments", "list", "orders", f"--topic-id={ids[1]}")
@@ -33,7 +33,11 @@ async def test_segment_commands_cover_every_topic_with_the_name(services):
 
 async def test_commands_for_broker_nodes_ask_for_the_id(admin_suite, tmp_path):
     admin, ours = admin_suite.admin, await admin_suite.tier("orders", 0)
-    async with linked_services(admin.metadata, tmp_path) as services, services.storage() as storage:
+    encryption = {"key_ring_file": admin_suite.ring.path}
+    async with (
+        linked_services(admin.metadata, tmp_path) as services,
+        services.storage(encryption=encryption) as storage,
+    ):
         theirs = (await services.tier(storage)).topic_id_partition
     for command in (
         "topics describe orders",
@@ -67,6 +71,9 @@ async def test_a_key_is_needed_until_the_whole_store_is_rewrapped(services, tmp_
         assert (used.code, used.document["usage"][0]["objects"]) == (1, 2)
         assert (await services.admin.json("keys", "rewrap", "old"))["rewrapped"] == 2
         assert (await services.admin.json("keys", "usage", "old"))["needed"] is False
+        for command in ("usage", "rewrap"):
+            misspelt = await services.admin.run("keys", command, "olt")
+            assert (misspelt.code, "no key ring has key 'olt'" in misspelt.err) == (2, True)
         corrupt = services.files(".manifest")[0]
         corrupt.write_text("{")
         unknown = await services.admin.run("keys", "usage", "old")

@@ -7,7 +7,13 @@ import typer
 from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.services.connection import Session
-from aquifer_admin.store.keys import read_key_usage, read_link_keys, rewrap_key, rewrap_trash
+from aquifer_admin.store.keys import (
+    read_key_usage,
+    read_link_keys,
+    require_known_key,
+    rewrap_key,
+    rewrap_trash,
+)
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, stacked, stages, table, with_notices
 from aquifer_admin.terminal.segment_reports import rewrapped_report
@@ -37,6 +43,8 @@ async def usage(
         found = await read_key_usage(session, progress)
     rows = list(map(asdict, found.references))
     needed = None if key is None else found.needs(key)
+    if key is not None and needed is False:
+        await require_known_key(session, key)
     verdict = f"Active: {', '.join(found.active) or 'none'}."
     if key is not None:
         verdict += {

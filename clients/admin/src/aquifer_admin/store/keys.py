@@ -82,6 +82,14 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
     )
 
 
+async def require_known_key(session: Session, key_id: str) -> None:
+    """Raises `UsageError` if the rings lack the key. Nothing needs a misspelt one, which says nothing about the key that was meant."""
+    answers = await in_parallel(storage.get_capabilities() for storage in session.storage_replicas)
+    known = sorted({each for answer in answers for each in answer.key_ids})
+    if known and key_id not in known:
+        raise UsageError(f"no key ring has key {key_id!r}; name one of {', '.join(known)}")
+
+
 async def read_link_keys(session: Session) -> tuple[dict[str, str], list[str]]:
     """Returns the key of each link's login by the link's name, or else a sentence that says why not."""
     try:
@@ -97,8 +105,9 @@ async def rewrap_key(
     """Rewraps all that needs a key. Returns the segments, and the numbers of WAL files and mirror objects.
 
     Raises:
-        UsageError: the key is still active.
+        UsageError: the key is unknown or still active.
     """
+    await require_known_key(session, key_id)
     active, _ = await _active_keys(session)
     if key_id in active:
         raise UsageError(

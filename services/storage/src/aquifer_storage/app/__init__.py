@@ -487,9 +487,10 @@ async def _learn_cluster(source: Channel, store: StoreIdentity) -> None:
 
 async def refuse_wrong_store(storage: RemoteStorage) -> None:
     """Raises `InvalidConfigurationError` on a mismatch or a missing safeguard. An outage does not prevent the start: the loops retry."""
+    guards: list[Safeguards | StoreIdentity | None] = [storage.safeguards, storage.identity]
     with suppress(TimeoutError):
         async with asyncio.timeout(_STARTUP_CHECK_S):
-            for guard in filter(None, (storage.safeguards, storage.identity)):
+            for guard in filter(None, guards):
                 with suppress(AquiferError):
                     await guard.refresh()
                 if storage.refusal is not None:

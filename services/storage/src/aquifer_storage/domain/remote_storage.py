@@ -138,8 +138,8 @@ class RemoteStorage(RemoteStorageManager):
     @property
     def refusal(self) -> str | None:
         """Cause and remedy, if the store is known not to be changeable by this process."""
-        guards = filter(None, (self.identity, self.safeguards))
-        return next(filter(None, (guard.refusal for guard in guards)), None)
+        refusal = self.identity.refusal if self.identity else None
+        return refusal or (self.safeguards.refusal if self.safeguards else None)
 
     async def require_store(self) -> None:
         """Raises unless this is the store that metadata describes. A rebuild's listings need that; see `StoreIdentity.require_store`."""
@@ -150,6 +150,11 @@ class RemoteStorage(RemoteStorageManager):
         """The key that wraps new data keys; None without encryption."""
         ring = self._transforms.key_ring
         return None if ring is None else await ring.active_key_id()
+
+    async def key_ids(self) -> list[str]:
+        """The keys of the ring, if there is one."""
+        ring = self._transforms.key_ring
+        return [] if ring is None else await ring.key_ids()
 
     async def key_references(self) -> AsyncGenerator[KeyReference, None]:
         """Everything in the store that needs a key; raises if the listing may be incomplete."""

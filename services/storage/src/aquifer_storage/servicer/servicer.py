@@ -222,6 +222,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             verifies_store=self.storage.identity is not None,
             store_mismatch=self.storage.refusal or "",
             active_key_id=await self.storage.active_key_id() or "",
+            key_ids=await self.storage.key_ids(),
             read_only=self.read_only,
             knows_mirror_keys=True,
             has_trash=True,

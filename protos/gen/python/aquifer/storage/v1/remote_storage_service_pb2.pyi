@@ -1062,6 +1062,7 @@ class GetCapabilitiesResponse(_message.Message):
     READ_ONLY_FIELD_NUMBER: _builtins.int
     KNOWS_MIRROR_KEYS_FIELD_NUMBER: _builtins.int
     HAS_TRASH_FIELD_NUMBER: _builtins.int
+    KEY_IDS_FIELD_NUMBER: _builtins.int
     max_message_data_bytes: _builtins.int
     """Largest `data` of a message."""
     max_segment_bytes: _builtins.int
@@ -1090,6 +1091,10 @@ class GetCapabilitiesResponse(_message.Message):
     """`ListKeyReferences` and `RewrapWalFiles` cover the journal's mirror."""
     has_trash: _builtins.bool
     """The service has `SegmentTrashService`, and `ListKeyReferences` covers the trash."""
+    @_builtins.property
+    def key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """All keys of the ring."""
+
     def __init__(
         self,
         *,
@@ -1107,10 +1112,11 @@ class GetCapabilitiesResponse(_message.Message):
         read_only: _builtins.bool = ...,
         knows_mirror_keys: _builtins.bool = ...,
         has_trash: _builtins.bool = ...,
+        key_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_key_id", b"active_key_id", "backend", b"backend", "chunk_size_bytes", b"chunk_size_bytes", "compression", b"compression", "encryption", b"encryption", "has_trash", b"has_trash", "knows_mirror_keys", b"knows_mirror_keys", "location", b"location", "max_message_data_bytes", b"max_message_data_bytes", "max_segment_bytes", b"max_segment_bytes", "read_only", b"read_only", "store_mismatch", b"store_mismatch", "verifies_store", b"verifies_store", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_key_id", b"active_key_id", "backend", b"backend", "chunk_size_bytes", b"chunk_size_bytes", "compression", b"compression", "encryption", b"encryption", "has_trash", b"has_trash", "key_ids", b"key_ids", "knows_mirror_keys", b"knows_mirror_keys", "location", b"location", "max_message_data_bytes", b"max_message_data_bytes", "max_segment_bytes", b"max_segment_bytes", "read_only", b"read_only", "store_mismatch", b"store_mismatch", "verifies_store", b"verifies_store", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

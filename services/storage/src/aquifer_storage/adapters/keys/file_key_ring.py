@@ -63,6 +63,9 @@ class FileKeyRing:
     async def active_key_id(self) -> str:
         return (await self._ring()).active
 
+    async def key_ids(self) -> list[str]:
+        return sorted((await self._ring()).keys)
+
     async def wrap(self, data_key: bytes) -> WrappedKey:
         ring = await self._ring()
         key = ring.keys[ring.active]

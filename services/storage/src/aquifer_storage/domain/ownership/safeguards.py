@@ -19,10 +19,13 @@ from aquifer_storage.domain.ports import ObjectStore
 logger = structlog.get_logger(__name__)
 
 _RECORD: Final = INTERNAL_FOLDER + "safeguards.json"
-_LACKS: Final[Mapping[str, str]] = {
-    Safeguard.KEY_RING: "is encrypted, but this process has no key ring; set AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE",
-    Safeguard.SSE: "gets server-side encryption, but this process does not ask for it; set AQUIFER_STORAGE_S3__SSE",
-    Safeguard.METADATA: "belongs to a metadata service, without which deletions skip the trash; set AQUIFER_STORAGE_METADATA__ENDPOINTS",
+_REMEDIES: Final[Mapping[str, str]] = {
+    Safeguard.KEY_RING: "is encrypted, but this process has no key ring; set AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE."
+    " To store plain text on purpose, run `aquifer store waive key-ring`",
+    Safeguard.SSE: "gets server-side encryption, but this process does not ask for it; set AQUIFER_STORAGE_S3__SSE."
+    " To leave that to the bucket, run `aquifer store waive sse`",
+    Safeguard.METADATA: "belongs to a metadata service, without which deletions skip the trash; set AQUIFER_STORAGE_METADATA__ENDPOINTS."
+    " To do without on purpose, run `aquifer store waive metadata`",
 }
 
 
@@ -100,9 +103,6 @@ class Safeguards:
 
 
 def _explain(lacking: str) -> str:
-    if lacking not in _LACKS:
+    if lacking not in _REMEDIES:
         return f"the store needs the safeguard {lacking!r} of a later release; upgrade this process"
-    return (
-        f"the store {_LACKS[lacking]}. Nothing is written or deleted. To go on without it on purpose,"
-        f" run `aquifer store waive {lacking}` against a storage service that has it"
-    )
+    return f"the store {_REMEDIES[lacking]} against a storage service that has the setting. Nothing is written or deleted"
