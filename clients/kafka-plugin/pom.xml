@@ -6,7 +6,7 @@
 
   <groupId>io.aquifer</groupId>
   <artifactId>aquifer-kafka-plugin</artifactId>
-  <version>0.7.0</version>
+  <version>0.8.0</version>
   <packaging>jar</packaging>
   <name>Aquifer plugin for Apache Kafka</name>
   <description>Kafka's remote storage and remote log metadata managers, backed by Aquifer's services.</description>

@@ -6,7 +6,7 @@ metadata:
 spec:
   kafka:
     # Built from the Dockerfile in this folder.
-    image: example.com/aquifer/strimzi-kafka:0.7.0
+    image: example.com/aquifer/strimzi-kafka:0.8.0
     listeners:
       - {name: tls, port: 9093, type: internal, tls: true, authentication: {type: scram-sha-512}}
     # Not `tieredStorage`: that field always selects Kafka's topic-based metadata manager.

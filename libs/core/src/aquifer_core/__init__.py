@@ -2,7 +2,7 @@
 
 from aquifer_core._moved import keep_importable
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 keep_importable(
     __name__,
