@@ -487,12 +487,12 @@ async def _learn_cluster(source: Channel, store: StoreIdentity) -> None:
 
 async def refuse_wrong_store(storage: RemoteStorage) -> None:
     """Raises `InvalidConfigurationError` on a mismatch or a missing safeguard. An outage does not prevent the start: the loops retry."""
-    guards: list[Safeguards | StoreIdentity | None] = [storage.safeguards, storage.identity]
+    checks = [guard.refresh for guard in (storage.safeguards, storage.identity) if guard]
     with suppress(TimeoutError):
         async with asyncio.timeout(_STARTUP_CHECK_S):
-            for guard in filter(None, guards):
+            for check in checks:
                 with suppress(AquiferError):
-                    await guard.refresh()
+                    await check()
                 if storage.refusal is not None:
                     raise InvalidConfigurationError(storage.refusal)
 
