@@ -20,7 +20,7 @@ _PANELS: Final = {
         "groups": "List and describe groups, and reset or copy their offsets.",
         "why": "Explain why segments are still local, when they roll or expire, and whether they can be read.",
         "console": "Serve a read-only web console until interrupted. With TLS it needs a viewer's --token-file.",
-        "cost": "Estimate what each topic costs a month, and what it would cost as another kind.",
+        "cost": "Estimate what each topic costs a month, and what it would cost as another kind. The exit code is 1 if a broker is not counted.",
     },
     "Brokers and access": {
         "brokers": "List brokers with their load, retire them, and give up their lost logs.",
