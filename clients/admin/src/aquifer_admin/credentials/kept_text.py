@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from aquifer_core.config.text import decode_edited_text
+from aquifer_rpc.process.durability import flush_to_disk
 
 
 def new_secret() -> str:
@@ -41,4 +42,4 @@ def write_private(file: Path, text: str) -> None:
     ) as handle:
         handle.write(text)
         handle.flush()
-        os.fsync(handle.fileno())
+        flush_to_disk(handle.fileno())
