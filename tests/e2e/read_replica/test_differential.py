@@ -299,8 +299,8 @@ async def test_it_starts_and_serves_while_every_broker_of_the_source_is_down(sou
     assert [each.value for each in records][: len(expected) - 1] == expected[1:]
 
 
-async def test_records_that_were_deleted_just_before_a_crash_go_once_there_is_a_leader(source):
-    """Kafka acknowledges DeleteRecords without calling a plugin, so the crash can come before the report."""
+async def test_it_has_the_log_start_of_the_source_after_a_crash_that_follows_a_deletion(source):
+    """Kafka acknowledges DeleteRecords without calling a plugin, and can itself return to the earlier start after a crash."""
     topic = await source.topic((2,))
     await topic.write(8)
     await topic.tier()
@@ -310,7 +310,6 @@ async def test_records_that_were_deleted_just_before_a_crash_go_once_there_is_a_
     await source.start(2)
 
     await topic.copy.until_offset(EARLIEST, await topic.offset(EARLIEST))
-    assert await topic.copy.offset(EARLIEST) == 5
 
 
 @pytest.mark.parametrize("end", [9, 10])
