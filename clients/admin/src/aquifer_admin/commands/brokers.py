@@ -146,7 +146,8 @@ async def accept_loss(
         f"Gave up {counted(len(logs), 'log')}. New records follow the highest offset that is known."
         if apply
         else "Nothing was changed. If the disk still exists, mount it and restart the broker, which loses nothing."
-        " Otherwise repeat this command with --apply."
+        " The logs of topics that were created without the disk are below its mount point; add that directory to"
+        " log.dirs under another path. If the logs are gone, repeat this command with --apply."
     )
     shown = table("Logs given up" if apply else "Missing logs", _MISSING_LOG, rows)
     return Report(document=document, body=stacked(shown, note))

@@ -119,8 +119,9 @@ def missing_log_findings(snapshot: Snapshot) -> Iterator[Finding]:
         _brokers(lacking),
         f"{counted(len(waiting), 'partition')}, such as {name}, {'is' if len(waiting) == 1 else 'are'} offline,"
         f" because the last in-sync copy is no longer in the log.dirs of {_brokers(lacking)}",
-        "mount the disk, or stop the second machine that has the same node.id, and restart the broker. If the copy is"
-        f" gone for good, see what that costs with `aquifer brokers accept-loss {shell_arguments(*lacking)}`",
+        "mount the disk, or stop the second machine that has the same node.id, and restart the broker. The logs of"
+        " topics that were created without the disk are below its mount point; add that directory to log.dirs under"
+        f" another path. If the copy is gone for good, see what that costs with `aquifer brokers accept-loss {shell_arguments(*lacking)}`",
         ((topic.name, info.partition) for topic, info in waiting if not topic.is_hidden),
     )
 

@@ -70,8 +70,10 @@ async def _conversion_notices(metadata: Metadata, name: str) -> tuple[str, ...]:
     topics = (await metadata.snapshot()).topics
     if not any(topic.name == name and conversion_of(topic.configs) for topic in topics):
         return ()
+    cancel = shell_arguments(name, options="--unset diskless.enable --unset diskless.mode")
     return (
-        f"{name} is being converted; `aquifer why {shell_arguments(name)}` shows what is pending.",
+        f"{name} is being converted to a coordinated topic; `aquifer why {shell_arguments(name)}` shows what is pending."
+        f" That cannot be undone once it is complete. Until then, `aquifer topics alter {cancel}` cancels it.",
     )
 
 

@@ -23,10 +23,10 @@ from aquifer_metadata.adapters.postgres.cluster.bounds import give_up_remote_par
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
-from aquifer_metadata.adapters.postgres.cluster.conversion_start import admit_conversion
 from aquifer_metadata.adapters.postgres.cluster.defaults import compare_defaults
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.rows import load_broker_defaults
+from aquifer_metadata.adapters.postgres.conversion.start import admit_conversion
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable

@@ -42,7 +42,6 @@ from aquifer_metadata.adapters.postgres.cluster.bounds import begin_bounds
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
 from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
-from aquifer_metadata.adapters.postgres.cluster.conversion_start import admit_conversion
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
     PartitionFactory,
     TopicDefaults,
@@ -58,6 +57,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_topics,
     to_uuid,
 )
+from aquifer_metadata.adapters.postgres.conversion.start import admit_conversion
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.hosted_topics import hosted_topic
