@@ -107,6 +107,31 @@ async def test_a_running_replica_stops_writing_once_another_encrypts(replicas):
     assert replicas.segments() == 1
 
 
+async def test_another_key_under_a_used_id_stops_writes_until_the_first_is_back(replicas, tmp_path):
+    key, ring = tmp_path / "a.key", tmp_path / "ring.json"
+    first, second = key.read_bytes(), base64.b64encode(os.urandom(32))
+
+    async def may_write():
+        return (await replicas.admin.run("store", "waive", "sse", "--yes")).code == 0
+
+    async def is_refused():
+        return not await may_write()
+
+    async with replicas.run("key-ring") as storage:
+        await copy(storage)
+        key.write_bytes(second + b"\n")
+        await eventually(is_refused)
+        assert "give a new key a new id" in await replicas.refusal("key-ring")
+        key.write_bytes(first)
+        (tmp_path / "b.key").write_bytes(second)
+        ring.write_text(json.dumps({"active": "b", "keys": {"a": "a.key", "b": "b.key"}}))
+        await eventually(may_write)
+        await eventually(
+            lambda: json.loads(replicas.record.read_text())["keys"].keys() == {"a", "b"}
+        )
+    assert first.decode() not in replicas.record.read_text()
+
+
 async def test_a_replica_that_only_reads_needs_and_records_nothing(replicas):
     async with replicas.run("sse") as storage:
         await copy(storage)

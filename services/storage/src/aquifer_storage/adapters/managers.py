@@ -59,16 +59,14 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
         ring = FileKeyRing(Path(ring_file)) if ring_file else None
         if ring is not None:
             await ring.check()
-        safeguards = {Safeguard.KEY_RING} if ring else set()
-        if isinstance(objects, S3ObjectStore) and properties.text("s3.sse", "none") != "none":
-            safeguards.add(Safeguard.SSE)
+        has_sse = isinstance(objects, S3ObjectStore) and properties.text("s3.sse", "none") != "none"
         self._configured = RemoteStorage(
             objects,
             options=options,
             key_prefix=key_prefix,
             writer_version=__version__,
             key_ring=ring,
-            safeguards=Safeguards(objects, key_prefix, safeguards),
+            safeguards=Safeguards(objects, key_prefix, [Safeguard.SSE] if has_sse else [], ring),
             speed=objects.speed if isinstance(objects, S3ObjectStore) else None,
             claim_uploads=isinstance(objects, S3ObjectStore),
         )

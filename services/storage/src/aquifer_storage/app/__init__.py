@@ -156,7 +156,7 @@ async def running_server(
             else _store_identity(settings, objects, metadata, records, clusters)
         )
         owner = identity.owner if identity else None
-        safeguards = None if settings.read_only else _safeguards(settings, objects, source)
+        safeguards = None if settings.read_only else _safeguards(settings, objects, source, ring)
         guards = {"store identity": identity, "safeguards": safeguards}
         probes |= {name: guard.probe for name, guard in guards.items() if guard}
         purge = TrashPurge(deleting, backend, keys, SystemClock())
@@ -498,14 +498,13 @@ async def refuse_wrong_store(storage: RemoteStorage) -> None:
 
 
 def _safeguards(
-    settings: StorageSettings, objects: ObjectStore, metadata: Channel | None
+    settings: StorageSettings, objects: ObjectStore, metadata: Channel | None, ring: KeyRing | None
 ) -> Safeguards:
     has = {
-        Safeguard.KEY_RING: settings.encryption.key_ring_file is not None,
         Safeguard.SSE: settings.backend is Backend.S3 and settings.s3.sse != "none",
         Safeguard.METADATA: metadata is not None,
     }
-    return Safeguards(objects, settings.key_prefix, [name for name in has if has[name]])
+    return Safeguards(objects, settings.key_prefix, [name for name in has if has[name]], ring)
 
 
 async def work_limits(settings: StorageSettings, stack: AsyncExitStack) -> WorkLimits:

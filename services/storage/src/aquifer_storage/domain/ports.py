@@ -257,8 +257,8 @@ class KeyRing(KeyWrapper, Protocol):
     async def active_key_id(self) -> str:
         """Return the id of the key that wraps new data keys."""
 
-    async def key_ids(self) -> list[str]:
-        """Return the ids of all keys."""
+    async def fingerprints(self) -> dict[str, str]:
+        """Return, by the id of each key, a text that tells it from other keys and is no secret."""
 
     async def check(self) -> None:
         """Raise if new data keys cannot be wrapped."""

@@ -154,7 +154,7 @@ class RemoteStorage(RemoteStorageManager):
     async def key_ids(self) -> list[str]:
         """The keys of the ring, if there is one."""
         ring = self._transforms.key_ring
-        return [] if ring is None else await ring.key_ids()
+        return [] if ring is None else sorted(await ring.fingerprints())
 
     async def key_references(self) -> AsyncGenerator[KeyReference, None]:
         """Everything in the store that needs a key; raises if the listing may be incomplete."""

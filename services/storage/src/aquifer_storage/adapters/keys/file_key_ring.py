@@ -63,8 +63,8 @@ class FileKeyRing:
     async def active_key_id(self) -> str:
         return (await self._ring()).active
 
-    async def key_ids(self) -> list[str]:
-        return sorted((await self._ring()).keys)
+    async def fingerprints(self) -> dict[str, str]:
+        return {key_id: key.fingerprint for key_id, key in (await self._ring()).keys.items()}
 
     async def wrap(self, data_key: bytes) -> WrappedKey:
         ring = await self._ring()

@@ -2,6 +2,7 @@
 
 import base64
 import binascii
+import hmac
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import Final
@@ -13,7 +14,12 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric.padding import MGF1, OAEP
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey, RSAPublicKey
 from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap, aes_key_wrap
-from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    PublicFormat,
+    load_pem_private_key,
+    load_pem_public_key,
+)
 
 _PEM: Final = b"-----BEGIN "
 _PRIVATE: Final = b"PRIVATE KEY-----"
@@ -22,9 +28,14 @@ _AES_BYTES: Final = 32
 
 
 class WrappingKey(ABC):
-    """Wraps and unwraps data keys."""
+    """Wraps and unwraps data keys.
+
+    Attributes:
+        fingerprint: Tells it from other keys, and reveals nothing of it. Both halves of a pair have the same.
+    """
 
     algorithm: str
+    fingerprint: str
 
     @abstractmethod
     def wrap(self, data_key: bytes) -> bytes:
@@ -43,6 +54,7 @@ class RsaWrappingKey(WrappingKey):
     def __init__(self, key: RSAPublicKey | RSAPrivateKey) -> None:
         self._private = key if isinstance(key, RSAPrivateKey) else None
         self._public = key.public_key() if isinstance(key, RSAPrivateKey) else key
+        self.fingerprint = _fingerprint(self._public.public_bytes(Encoding.DER, PublicFormat.PKCS1))
 
     def wrap(self, data_key: bytes) -> bytes:
         return self._public.encrypt(data_key, _oaep())
@@ -63,6 +75,7 @@ class AesWrappingKey(WrappingKey):
 
     def __init__(self, key: bytes) -> None:
         self._key = key
+        self.fingerprint = _fingerprint(key)
 
     def wrap(self, data_key: bytes) -> bytes:
         return aes_key_wrap(self._key, data_key)
@@ -108,6 +121,10 @@ def _parse_pem(content: bytes, where: str) -> RSAPublicKey | RSAPrivateKey:
             f"{where} is not an RSA key of at least {_MIN_RSA_BITS} bits"
         )
     return key
+
+
+def _fingerprint(key: bytes) -> str:
+    return hmac.new(key, b"aquifer key fingerprint", "sha256").hexdigest()[:32]
 
 
 def _oaep() -> OAEP:

@@ -2,19 +2,20 @@
 
 Encryption and the trash are settings of each process, so one replica with an older configuration would write plain text
 or delete for good. Every process therefore records its safeguards in the store, and the record travels with a copy of the bucket.
+It also has the fingerprint of each key, because another key under a used id cannot read what the first has encrypted.
 """
 
 import asyncio
 import json
 from collections.abc import Collection, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.cluster_metadata.store_binding import Safeguard
 from aquifer_core.errors import ErrorReason, PreconditionError, RemoteResourceNotFoundError
 
 from aquifer_storage.domain.object_key import INTERNAL_FOLDER
-from aquifer_storage.domain.ports import ObjectStore
+from aquifer_storage.domain.ports import KeyRing, ObjectStore
 
 logger = structlog.get_logger(__name__)
 
@@ -29,6 +30,11 @@ _REMEDIES: Final[Mapping[str, str]] = {
 }
 
 
+class _Record(NamedTuple):
+    safeguards: frozenset[str]
+    keys: Mapping[str, str]
+
+
 class Safeguards:
     """Compares this process's safeguards with the store's record. The last result stands while the store is unavailable.
 
@@ -36,10 +42,18 @@ class Safeguards:
         refusal: Cause and remedy, if the last comparison found that this process lacks one.
     """
 
-    def __init__(self, objects: ObjectStore, key_prefix: str, own: Collection[Safeguard]) -> None:
+    def __init__(
+        self,
+        objects: ObjectStore,
+        key_prefix: str,
+        own: Collection[Safeguard],
+        ring: KeyRing | None,
+    ) -> None:
+        """`own` has this process's safeguards apart from the key ring."""
+        self._ring = ring
         self._objects = objects
         self._key = key_prefix + _RECORD
-        self._own = frozenset(map(str, own))
+        self._own = frozenset(map(str, [*own, Safeguard.KEY_RING] if ring else own))
         self._lock = asyncio.Lock()
         self._is_recorded = False
         self.refusal: str | None = None
@@ -61,48 +75,65 @@ class Safeguards:
             raise PreconditionError(self.refusal, reason=ErrorReason.STORE_MISMATCH)
 
     async def refresh(self, *, records: bool = False) -> None:
-        """Compares again. With `records`, it adds this process's safeguards, but only once, so that a waiver stands."""
+        """Compares again. From the first call with `records` on, it adds new keys. Only that call adds the safeguards, so that a waiver stands."""
         async with self._lock:
             try:
                 recorded = await self._read()
             except ValueError:
                 self._refuse(f"{self._key} in the store is corrupt; restore or delete that object")
                 return
-            lacking = sorted(recorded - self._own)
-            self._refuse(_explain(lacking[0]) if lacking else None)
-            if records and not lacking and not self._is_recorded:
-                if recorded != self._own:
-                    await self._write(self._own)
-                self._is_recorded = True
+            keys = await self._ring.fingerprints() if self._ring else {}
+            self._refuse(_refusal(_Record(self._own, keys), recorded))
+            if self.refusal or not (records or self._is_recorded):
+                return
+            safeguards = recorded.safeguards if self._is_recorded else self._own
+            known = {**keys, **recorded.keys} if Safeguard.KEY_RING in safeguards else recorded.keys
+            if (wanted := _Record(safeguards, known)) != recorded:
+                await self._write(wanted)
+            self._is_recorded = True
 
     async def waive(self, safeguard: Safeguard) -> bool:
         """Removes a safeguard from the record, and returns whether it was there. Call `require` first."""
         async with self._lock:
             recorded = await self._read()
-            if safeguard in recorded:
-                await self._write(recorded - {safeguard})
-            return safeguard in recorded
+            if safeguard in recorded.safeguards:
+                await self._write(recorded._replace(safeguards=recorded.safeguards - {safeguard}))
+            return safeguard in recorded.safeguards
 
     def _refuse(self, refusal: str | None) -> None:
         if refusal and not self.refusal and self._is_recorded:
             logger.error("store_mismatch", error=refusal)
         self.refusal = refusal
 
-    async def _read(self) -> frozenset[str]:
+    async def _read(self) -> _Record:
         """Raises `ValueError` if the record is corrupt."""
         try:
-            return frozenset(map(str, json.loads(await self._objects.get(self._key))["safeguards"]))
+            document = json.loads(await self._objects.get(self._key))
+            keys = dict(document.get("keys", {}))
+            return _Record(frozenset(map(str, document["safeguards"])), keys)
         except RemoteResourceNotFoundError:
-            return frozenset()
-        except (KeyError, TypeError, RecursionError) as error:
+            return _Record(frozenset(), {})
+        except (AttributeError, KeyError, TypeError, RecursionError) as error:
             raise ValueError(self._key) from error
 
-    async def _write(self, safeguards: Collection[str]) -> None:
-        document = {"format_version": 1, "safeguards": sorted(safeguards)}
+    async def _write(self, record: _Record) -> None:
+        document = {
+            "format_version": 1,
+            "safeguards": sorted(record.safeguards),
+            "keys": record.keys,
+        }
         await self._objects.put(self._key, json.dumps(document).encode())
 
 
-def _explain(lacking: str) -> str:
-    if lacking not in _REMEDIES:
-        return f"the store needs the safeguard {lacking!r} of a later release; upgrade this process"
-    return f"the store {_REMEDIES[lacking]} against a storage service that has the setting. Nothing is written or deleted"
+def _refusal(own: _Record, recorded: _Record) -> str | None:
+    for lacking in sorted(recorded.safeguards - own.safeguards):
+        if lacking not in _REMEDIES:
+            return f"the store needs the safeguard {lacking!r} of a later release; upgrade this process"
+        return f"the store {_REMEDIES[lacking]} against a storage service that has the setting. Nothing is written or deleted"
+    for key_id, fingerprint in own.keys.items():
+        if recorded.keys.get(key_id, fingerprint) != fingerprint:
+            return (
+                f"key {key_id!r} of the key ring is not the key that the store has known by that id, so it cannot read what that one"
+                " has encrypted. Nothing is written or deleted. Put the earlier key back from your copy, and give a new key a new id"
+            )
+    return None
