@@ -12,8 +12,9 @@ from aquifer_core.cluster_metadata.access import (
     ResourceType,
     ScramCredential,
 )
-from aquifer_core.errors import InvalidRequestError
-from fixtures.broker.cluster_steps import snapshot
+from aquifer_core.config._withholding import Guard
+from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
+from fixtures.broker.cluster_steps import register, snapshot
 
 READ = Acl(
     ResourceType.TOPIC, "t", PatternType.LITERAL, "User:a", "*", Operation.READ, Permission.ALLOW
@@ -89,3 +90,15 @@ async def test_a_version_from_the_future_suspends_the_state_for_all(metadata):
     assert (await snapshot(metadata)).version == version + 1
     await store.alter(AccessChange(added_acls=[WRITE]))
     assert (await store.sync(0, cached=False)).suspended
+
+
+async def test_a_broker_without_an_authorizer_does_not_join_a_cluster_with_acls(service_metadata):
+    metadata = service_metadata
+    await register(metadata, 1, features=(Guard.NOBODY,))
+    await metadata.access.alter(AccessChange(added_acls=[READ]))
+    with pytest.raises(InvalidConfigurationError, match=r"set authorizer\.class\.name"):
+        await register(metadata, 2, features=(Guard.NOBODY,))
+    await register(metadata, 2, features=(Guard.ACLS,))
+    await metadata.access.alter(AccessChange(removed_acls=[READ]))
+    await register(metadata, 3, features=(Guard.NOBODY,))
+    assert len((await snapshot(metadata)).brokers) == 3

@@ -8,7 +8,9 @@ from aquifer_core.bounds.access import ACL_NAMES, ACLS, CREDENTIALS, QUOTA_NAMES
 from aquifer_core.bounds.bound import Bound
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
-from aquifer_core.errors import ErrorReason, PreconditionError
+from aquifer_core.cluster_metadata.topology import BrokerInfo
+from aquifer_core.config._withholding import Guard
+from aquifer_core.errors import ErrorReason, InvalidConfigurationError, PreconditionError
 from sqlalchemy import (
     BigInteger,
     ColumnElement,
@@ -239,3 +241,13 @@ async def load_quotas(connection: AsyncConnection) -> QuotaState:
         for row in await connection.execute(select(client_quota))
     }
     return QuotaState(version=await _quota_version(connection), quotas=quotas)
+
+
+async def check_has_authorizer(connection: AsyncConnection, broker: BrokerInfo) -> None:
+    """Raises `InvalidConfigurationError` for a broker that would let every client past the cluster's ACLs."""
+    if Guard.NOBODY in broker.features and await connection.scalar(select(select(acl).exists())):
+        raise InvalidConfigurationError(
+            f"broker {broker.broker_id} has no authorizer, so it would ignore the cluster's ACLs; set authorizer.class.name."
+            " To go without one, first delete all ACLs through a broker that has one",
+            metadata={"brokerId": str(broker.broker_id)},
+        )

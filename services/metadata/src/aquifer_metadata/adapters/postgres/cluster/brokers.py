@@ -38,6 +38,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import broker_claims, deleted_topics, rows
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
+from aquifer_metadata.adapters.postgres.cluster.access import check_has_authorizer
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_register
 from aquifer_metadata.adapters.postgres.cluster.defaults import brokers_changed
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
@@ -149,6 +150,8 @@ class SqlBrokerStore:
             await check_knows_shards(connection, broker_)
             await check_serves_links(connection, broker_)
             await check_same_kind(connection, broker_)
+            if existing is None or existing.incarnation != broker_.incarnation:
+                await check_has_authorizer(connection, broker_)
             if existing is not None:
                 _refuse_older(existing, broker_)
                 stateless.check_successor(broker_, rows.broker_from_row(existing))
