@@ -23,7 +23,10 @@ async def test_counts_are_exact_across_a_broker_kill(streams_command, tmp_path):
     )
 
     async with Stack(stack_settings) as cluster:
-        topics = [Workload(name, diskless_enable="true") for name in ("input", "output")]
+        topics = [
+            Workload(name, diskless_enable="true", diskless_mode="leader")
+            for name in ("input", "output")
+        ]
         for topic in topics:
             await asyncio.to_thread(topic.create, cluster.bootstrap)
         producer = topics[0].producer(cluster.bootstrap)

@@ -142,7 +142,7 @@ async def test_reassignment_then_failover_of_both_leaders(suite, topics):
 
 @pytest.mark.wide
 async def test_a_diskless_topic_is_tiered_and_releases_its_wal_files(suite, topics):
-    topic = await topics(diskless_enable="true", segment_ms="2000")
+    topic = await topics(diskless_enable="true", diskless_mode="leader", segment_ms="2000")
     records = await write(topic)
 
     async def is_released():

@@ -36,10 +36,16 @@ def standard_workloads():
             local_retention_bytes="1",
         ),
         DisklessWorkload(
-            "diskless", groups=True, diskless_enable="true", local_retention_bytes="1"
+            "diskless",
+            groups=True,
+            diskless_enable="true",
+            diskless_mode="leader",
+            local_retention_bytes="1",
         ),
         TransactionalWorkload("transactions", coordinator=3, identical_replicas=True),
-        TransactionalWorkload("diskless-transactions", coordinator=1, diskless_enable="true"),
+        TransactionalWorkload(
+            "diskless-transactions", coordinator=1, diskless_enable="true", diskless_mode="leader"
+        ),
     ]
 
 

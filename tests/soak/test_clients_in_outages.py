@@ -64,7 +64,11 @@ async def prepare(address):
     """Groups that have consumed the first of two records."""
     await in_thread(create_topic, address, "in", 1, 2)
     await in_thread(create_topic, address, "classic", 1, 2)
-    await in_thread(lambda: create_topic(address, "diskless", 1, 2, diskless_enable="true"))
+    await in_thread(
+        lambda: create_topic(
+            address, "diskless", 1, 2, diskless_enable="true", diskless_mode="leader"
+        )
+    )
     await in_thread(produce, address, "in", RECORDS)
     for group in ("classic", "consumer", "python", "java-classic", "java-consumer"):
         await in_thread(librdkafka_consumer, address, group)

@@ -28,7 +28,7 @@ async def test_console_clients_stay_in_their_zones(kafka_installation, tmp_path)
 
     async with DisklessBrokers(tmp_path) as cluster:
         await cluster.open()
-        await cluster.create(1, 2, 3, diskless_enable="true")
+        await cluster.create(1, 2, 3, diskless_enable="true", diskless_mode="leader")
         await run("ConsoleProducer", "z2")
         batches = iter_batches(cluster.log_bytes(1))
         assert {coordinates_of(each).file.broker_id for each in batches} == {2}

@@ -43,7 +43,7 @@ from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.metadata.postgres import new_database
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
-from fixtures.storage.key_rings import new_key_ring
+from fixtures.storage.key_rings import KeyRingFiles, new_key_ring
 from sqlalchemy import event
 
 STORAGE = Replica("storage", "storage at a:1", "a", ("a:1",))
@@ -59,7 +59,7 @@ def shared_dsn(postgres_dsn, metadata_template):
 @pytest.fixture
 def sql(shared_dsn):
     with psycopg.connect(shared_dsn, autocommit=True) as connection:
-        connection.execute("TRUNCATE process, kafka_broker")
+        connection.execute("TRUNCATE process, kafka_broker, remote_store")
         yield connection.execute
 
 
@@ -332,9 +332,14 @@ async def test_a_key_is_free_only_if_every_storage_replica_is_seen_without_it(si
         query = "SELECT 1 FROM process WHERE service = 'storage' AND state = %s"
         return eventually(lambda: len(sql(query, [RUNNING]).fetchall()) == count)
 
-    async with storage(new_key_ring(tmp_path / "rotated", "new")) as named:
+    forgotten = new_key_ring(tmp_path / "forgotten", "old")
+    rotated = KeyRingFiles(tmp_path / "rotated")
+    rotated.put("old", (tmp_path / "forgotten/old.key").read_bytes())
+    rotated.put("new")
+    rotated.activate("new")
+    async with storage(rotated) as named:
         admin = AdminCommand(metadata=site.metadata, storage=f"127.0.0.1:{named.port}")
-        async with storage(new_key_ring(tmp_path / "forgotten", "old")):
+        async with storage(forgotten):
             await until_running(2)
             assert await usage() == (1, True)
             assert "is still active" in (await admin.run("keys", "rewrap", "old")).err

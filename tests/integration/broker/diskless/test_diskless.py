@@ -69,7 +69,7 @@ def uploaders(cluster):
 
 async def test_stock_client_reads_from_wal_files_then_from_tiered_segments(cluster):
     """DL-7, DL-20, DL-37, DL-51."""
-    topic = await cluster.create(1, 2, 3, diskless_enable="true")
+    topic = await cluster.create(1, 2, 3, diskless_enable="true", diskless_mode="leader")
     values = [b"record %d" % n * 50 for n in range(300)]
     write = partial(
         kafka_clients.produce,
@@ -96,7 +96,7 @@ async def test_stock_client_reads_from_wal_files_then_from_tiered_segments(clust
 
 async def test_any_broker_takes_a_mixed_request_and_an_invalid_batch_fails_alone(cluster):
     """DL-1, DL-3, DL-11, DL-28."""
-    leader = await cluster.create(1, 2, diskless_enable="true")
+    leader = await cluster.create(1, 2, diskless_enable="true", diskless_mode="leader")
     outsider = await cluster.connect(3)
     await WireTopic.create(outsider.wire, "classic", replicas=(3,))
     await eventually(lambda: cluster.nodes[3].services.partitions.get("classic", 0).is_leader)
@@ -132,7 +132,9 @@ async def test_any_broker_takes_a_mixed_request_and_an_invalid_batch_fails_alone
 @with_brokers(2)
 async def test_replica_in_the_zone_stands_in_for_the_leader(cluster):
     """DL-34, DL-36, DL-51."""
-    await cluster.create(1, 2, diskless_enable="true", message_timestamp_type="LogAppendTime")
+    await cluster.create(
+        1, 2, diskless_enable="true", diskless_mode="leader", message_timestamp_type="LogAppendTime"
+    )
     topic = await cluster.connect(2)
     for client_id, expected in (("app", 1), ("diskless_az=z3", 1), ("a,diskless_az=z2,b", 2)):
         topic.wire.client_id = client_id
@@ -209,7 +211,7 @@ async def test_a_connection_has_many_small_requests_in_flight_up_to_a_limit(
     cluster, store_responds, monkeypatch
 ):
     monkeypatch.setattr("aquifer_broker.protocol.listener.server.MAX_PENDING_WEIGHT", 150)
-    topic = await cluster.create(1, diskless_enable="true")
+    topic = await cluster.create(1, diskless_enable="true", diskless_mode="leader")
     buffer = cluster.nodes[1].services.wal_writers[Sequencer.LEADER].buffer
     await send_produce(topic, client_batch())
     per_batch = await eventually(lambda: buffer.used)
@@ -226,7 +228,7 @@ async def test_failed_upload_is_retriable_and_closes_a_connection_without_acks(
 ):
     """DL-11, DL-54."""
     monkeypatch.setattr("aquifer_broker.diskless.writer._PUT_TIMEOUT_S", 0.01)
-    topic = await cluster.create(1, diskless_enable="true")
+    topic = await cluster.create(1, diskless_enable="true", diskless_mode="leader")
     assert await produce(topic, client_batch()) == (ErrorCode.not_leader_or_follower, -1)
     await send_produce(topic, client_batch(), acks=0)
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
@@ -237,7 +239,7 @@ async def test_failed_upload_is_retriable_and_closes_a_connection_without_acks(
 @with_brokers(1)
 async def test_classic_batch_waits_for_the_connections_diskless_batches(cluster, store_responds):
     """DL-50."""
-    topic = await cluster.create(1, diskless_enable="true")
+    topic = await cluster.create(1, diskless_enable="true", diskless_mode="leader")
     await send_produce(topic, client_batch())
     await eventually(lambda: cluster.nodes[1].services.wal_writers[Sequencer.LEADER].buffer.used)
     admin = await cluster.connect(1)
@@ -251,7 +253,9 @@ async def test_classic_batch_waits_for_the_connections_diskless_batches(cluster,
 @with_brokers(1)
 async def test_delete_records_retention_and_deletion_release_files_and_cache(cluster):
     """DL-39, DL-41."""
-    topic = await cluster.create(1, diskless_enable="true", segment_bytes="25000")
+    topic = await cluster.create(
+        1, diskless_enable="true", diskless_mode="leader", segment_bytes="25000"
+    )
     log, cache = cluster.log(1), cluster.root / "1" / "diskless.cache"
     for _ in range(2):
         await produce(topic, client_batch(2, value=bytes(5000)))
@@ -271,7 +275,7 @@ async def test_delete_records_retention_and_deletion_release_files_and_cache(clu
 @with_brokers(2)
 async def test_one_trace_covers_produce_put_commit_and_replication(cluster, monkeypatch):
     exporter = trace_brokers(monkeypatch)
-    await cluster.create(1, 2, diskless_enable="true")
+    await cluster.create(1, 2, diskless_enable="true", diskless_mode="leader")
     await produce(await cluster.connect(2), client_batch())
     names = {"diskless/produce", "diskless/put", "broker/COMMIT_BATCHES", "diskless/replicate"}
     await eventually(lambda: names <= {each.name for each in exporter.get_finished_spans()})
@@ -285,7 +289,7 @@ async def test_one_trace_covers_produce_put_commit_and_replication(cluster, monk
 @with_brokers(1)
 async def test_kafka_dump_log_accepts_a_materialised_segment(kafka_installation, cluster):
     """DL-33."""
-    topic = await cluster.create(1, diskless_enable="true")
+    topic = await cluster.create(1, diskless_enable="true", diskless_mode="leader")
     for value in (b"first", b"second"):
         await produce(topic, client_batch(2, value=value))
     log, files = cluster.log(1), cluster.root / f"{0:020}.log"

@@ -62,7 +62,7 @@ async def test_the_cache_gives_way_to_another_program_and_returns(cluster, monke
         return list((cluster.root / "1" / "diskless.cache").rglob("*.log"))
 
     monkeypatch.setattr(os, "statvfs", statvfs)
-    topic = await cluster.create(1, diskless_enable="true")
+    topic = await cluster.create(1, diskless_enable="true", diskless_mode="leader")
     await write_and_read(cluster, topic, b"cached")
     assert files()
 
@@ -78,7 +78,7 @@ async def test_the_cache_gives_way_to_another_program_and_returns(cluster, monke
 
 
 async def test_records_are_served_when_the_cache_cannot_write(cluster):
-    topic = await cluster.create(1, diskless_enable="true")
+    topic = await cluster.create(1, diskless_enable="true", diskless_mode="leader")
     (cluster.root / "1" / "diskless.cache").touch()
 
     await write_and_read(cluster, topic, b"in memory")

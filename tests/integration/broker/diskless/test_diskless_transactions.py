@@ -24,7 +24,7 @@ async def cluster(tmp_path):
 @pytest.mark.parametrize("protocol", [1, 2])
 async def test_a_transaction_spans_both_topic_kinds_and_a_mode_switch(cluster, protocol):
     """DL-44, DL-45, DL-46, DL-48, DL-50: broker 1 leads, 2 coordinates and 3 uploads."""
-    topic = await cluster.create(1, 2, diskless_enable="true")
+    topic = await cluster.create(1, 2, diskless_enable="true", diskless_mode="leader")
     await WireTopic.create(topic.wire, "classic", replicas=(3,))
     producer = WireProducer(cluster.nodes[1].port("PLAINTEXT"), id_coordinated_by(2), protocol)
     uploader = cluster.nodes[3].port("PLAINTEXT")
@@ -52,7 +52,14 @@ async def test_a_transaction_spans_both_topic_kinds_and_a_mode_switch(cluster, p
 
 async def test_an_open_transaction_holds_back_tiering_until_it_times_out(cluster):
     """DL-40, DL-47"""
-    await cluster.create(1, 2, diskless_enable="true", segment_ms="1", local_retention_bytes="0")
+    await cluster.create(
+        1,
+        2,
+        diskless_enable="true",
+        diskless_mode="leader",
+        segment_ms="1",
+        local_retention_bytes="0",
+    )
     node, log = cluster.nodes[1], cluster.log(1)
     steady, stuck = (
         WireProducer(node.port("PLAINTEXT"), id_coordinated_by(each)) for each in (2, 1)

@@ -36,7 +36,7 @@ def facts(span):
 
 @pytest.mark.parametrize("diskless", ["false", "true"])
 async def test_spans_name_topic_partition_offsets_and_errors(cluster, monkeypatch, diskless):
-    topic = await cluster.create(1, diskless_enable=diskless)
+    topic = await cluster.create(1, diskless_enable=diskless, diskless_mode="leader")
     exporter = trace_brokers(monkeypatch)
 
     for count, (acks, version) in enumerate([(0, 9), (1, 13), (-1, 3)], start=1):
@@ -72,7 +72,7 @@ async def test_spans_name_topic_partition_offsets_and_errors(cluster, monkeypatc
 
 
 async def test_an_unsampled_request_leaves_no_sampled_span(cluster, monkeypatch):
-    topic = await cluster.create(1, diskless_enable="true")
+    topic = await cluster.create(1, diskless_enable="true", diskless_mode="leader")
     exporter = trace_brokers(monkeypatch, takes=lambda body: body.acks == 1)
     await topic.produce(THREE, acks=-1)
     await topic.produce(THREE, acks=1)

@@ -161,7 +161,9 @@ async def test_a_throttled_share_fetch_acknowledges_and_acquires_nothing(cluster
 async def test_diskless_and_tiered_traffic_counts_and_that_of_brokers_does_not(tmp_path):
     async with DisklessBrokers(tmp_path) as cluster:
         await cluster.open(2)
-        topic = await cluster.create(1, 2, diskless_enable="true", min_insync_replicas="2")
+        topic = await cluster.create(
+            1, 2, diskless_enable="true", diskless_mode="leader", min_insync_replicas="2"
+        )
         for node in cluster.nodes.values():
             stop_time(node)
         await set_quota(topic.wire, EVERYONE, producer_byte_rate=1, consumer_byte_rate=1)

@@ -111,7 +111,7 @@ async def test_records_count_once_committed_and_a_new_leader_waits_until_it_know
 async def test_diskless_records_written_through_another_broker_count_at_the_leader(tmp_path):
     async with DisklessBrokers(tmp_path) as brokers:
         await brokers.open(brokers=2)
-        await brokers.create(1, diskless_enable="true")
+        await brokers.create(1, diskless_enable="true", diskless_mode="leader")
         assert not (await (await brokers.connect(2)).produce(client_batch(10))).error_code
         await commit(brokers.metadata, 4)
         assert await measured(*map(monitor_of, brokers.nodes.values())) == [{G: 6}, {}]

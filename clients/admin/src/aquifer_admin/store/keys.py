@@ -107,12 +107,12 @@ async def rewrap_key(
     Raises:
         UsageError: the key is unknown or still active.
     """
-    await require_known_key(session, key_id)
     active, _ = await _active_keys(session)
     if key_id in active:
         raise UsageError(
             f"key {key_id!r} is still active; activate another on every storage service first"
         )
+    await require_known_key(session, key_id)
     stored = await session.storage.stored_segments("", _WHOLE_STORE_S)
     segments = [segment.metadata for segment in stored if segment.key_id == key_id]
     outcomes = await rewrap_segments(session, segments, progress)

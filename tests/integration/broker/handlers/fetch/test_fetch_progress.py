@@ -74,7 +74,7 @@ def reads(monkeypatch):
 @both_kinds
 @pytest.mark.parametrize("cluster", [2], indirect=True)
 async def test_a_read_that_was_cut_short_does_not_wait(cluster, diskless):
-    leader = await cluster.create(1, 2, diskless_enable=diskless)
+    leader = await cluster.create(1, 2, diskless_enable=diskless, diskless_mode="leader")
     await fill(leader, 4)
     await eventually(lambda: cluster.log(2).high_watermark == 4)
     for node_id in (1, 2):
@@ -88,7 +88,7 @@ async def test_a_read_that_was_cut_short_does_not_wait(cluster, diskless):
 
 @both_kinds
 async def test_a_limit_between_two_batches_does_not_make_a_fetch_wait(cluster, diskless):
-    topic = await cluster.create(1, diskless_enable=diskless)
+    topic = await cluster.create(1, diskless_enable=diskless, diskless_mode="leader")
     await fill(topic, 4)
     await answered(fetch(topic, 0, 4 * SIZE))
     limit = 2 * SIZE + 100
@@ -107,7 +107,7 @@ async def test_a_batch_that_does_not_fit_after_another_partition_counts(cluster)
 
 @both_kinds
 async def test_a_short_log_waits_for_more_records_or_a_new_segment(cluster, diskless):
-    producer = await cluster.create(1, diskless_enable=diskless)
+    producer = await cluster.create(1, diskless_enable=diskless, diskless_mode="leader")
     await fill(producer, 1)
     topic, limit = await cluster.connect(1), 2 * SIZE + 100
     task = await waiting(fetch(topic, 0, limit, partition_bytes=limit))
@@ -157,7 +157,7 @@ async def test_records_beyond_the_last_stable_offset_do_not_count(cluster):
 async def test_cached_records_are_returned_when_the_download_of_the_rest_stalls(
     cluster, monkeypatch
 ):
-    topic = await cluster.create(1, diskless_enable="true")
+    topic = await cluster.create(1, diskless_enable="true", diskless_mode="leader")
     await fill(topic, 1)
     assert await answered(fetch(topic, 0, 1)) == [0]
     source, resumed = cluster.log(1).diskless.source, asyncio.Event()
@@ -182,6 +182,7 @@ async def test_a_topic_that_was_compacted_is_read_after_it_becomes_diskless_and_
     await log.roll_active()
     log.set_high_watermark(3)
     assert await answered(fetch(topic, 0, 1)) == [2]
+    assert not await cluster.alter("diskless.mode", "leader")
     for key in ("remote.storage.enable", "diskless.enable"):
         assert not await cluster.alter(key, "true")
     await eventually(lambda: log.config.diskless_enable)
@@ -229,7 +230,7 @@ async def test_a_segment_that_compaction_left_without_batches_is_tiered_and_pass
 
 @both_kinds
 async def test_share_fetch_does_not_wait_with_a_backlog(cluster, diskless):
-    topic = await cluster.create(1, diskless_enable=diskless)
+    topic = await cluster.create(1, diskless_enable=diskless, diskless_mode="leader")
     await share_group(topic.wire)
     await fill(topic, 5)
     assert await answered(share_fetch(cluster, "m", [topic], 5 * SIZE, max_records=1)) == [(0, 0)]

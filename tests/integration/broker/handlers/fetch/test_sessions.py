@@ -37,6 +37,8 @@ async def probe(broker):
     """With the topic `t` of four partitions."""
     made = Probe(broker.port("PLAINTEXT"), "t")
     await made.topic(partitions=4)
+    # Recording the directories changes the topic once more.
+    await eventually(lambda: all(each.directories for each in broker.view.topic("t").partitions))
     return made
 
 
@@ -321,7 +323,7 @@ async def test_each_fetch_of_a_session_is_authorized(start_broker):
 async def test_a_session_at_a_follower_gets_diskless_records(tmp_path):
     async with DisklessBrokers(tmp_path) as cluster:
         await cluster.open(2)
-        leader = await cluster.create(1, 2, diskless_enable="true")
+        leader = await cluster.create(1, 2, diskless_enable="true", diskless_mode="leader")
         consumer = SessionConsumer((await cluster.connect(2)).wire)
         assert await consumer.fetch({0: 0}, rack_id="z2") == {0: (0, [])}
         for offset in range(2):

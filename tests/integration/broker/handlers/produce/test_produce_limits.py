@@ -63,7 +63,9 @@ async def test_limits_of_a_compacted_topic(topic, monkeypatch):
 async def test_limits_of_a_diskless_topic(tmp_path, monkeypatch):
     async with DisklessBrokers(tmp_path) as brokers:
         await brokers.open(1)
-        await check_limits(await brokers.create(1, diskless_enable="true"), monkeypatch)
+        await check_limits(
+            await brokers.create(1, diskless_enable="true", diskless_mode="leader"), monkeypatch
+        )
 
 
 async def test_plain_diskless_batches_are_validated_in_runs(tmp_path, monkeypatch):
@@ -74,7 +76,10 @@ async def test_plain_diskless_batches_are_validated_in_runs(tmp_path, monkeypatc
     monkeypatch.setattr(handler, "_RUN_BATCHES", 40)
     async with DisklessBrokers(tmp_path) as brokers:
         await brokers.open(1)
-        topic, plain = await brokers.create(1, diskless_enable="true"), raw_batch()
+        topic, plain = (
+            await brokers.create(1, diskless_enable="true", diskless_mode="leader"),
+            raw_batch(),
+        )
         answers = await produce(topic, [plain] * 100)
         assert [answer.base_offset for answer in answers] == list(range(0, 300, 3))
         assert (runs.call_count, alone.call_count) == (3, 0)

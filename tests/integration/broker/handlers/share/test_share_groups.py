@@ -197,7 +197,7 @@ async def mixed_log(tmp_path):
         await configure(wire, "t", 2, local_retention_ms="-2")
         await eventually(lambda: cluster.log(1).config.local_retention_ms != 1)
         await in_thread(produce, address, "t", values[100:200])
-        await configure(wire, "t", 2, diskless_enable="true")
+        await configure(wire, "t", 2, diskless_enable="true", diskless_mode="leader")
         await eventually(lambda: cluster.log(1).config.diskless_enable)
         await in_thread(produce, address, "t", values[200:])
         assert [value in cluster.log_bytes(1) for value in values[::100]] == [False, True, False]
