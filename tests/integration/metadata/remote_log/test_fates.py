@@ -23,7 +23,18 @@ from aquifer_metadata.domain.kafka_clusters import LedPartition
 from aquifer_metadata.domain.trash import TrashPolicy
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.kept_start_copies import KeptStartCopies
-from contract.remote_log_metadata.steps import FINISHED, MARKED, brought_to, move_deletion, tip
+from contract.remote_log_metadata.steps import (
+    DELETING,
+    DELETION_STARTED,
+    FINISHED,
+    FORGOTTEN,
+    MARKED,
+    STARTED,
+    brought_to,
+    move,
+    move_deletion,
+    tip,
+)
 from fixtures.faults.wrong_clocks import ShiftedClock
 from sqlalchemy import text
 
@@ -253,6 +264,30 @@ async def test_a_deletion_while_tiering_is_off_is_final_below_the_earlier_segmen
     assert (await now.listed()).kept_start_offset == (60 if is_erased else 0)
     await age(4 * HOUR)
     assert await now.deleted() == (60, 60)
+
+
+@pytest.mark.parametrize("states", [[MARKED], [MARKED, DELETION_STARTED, FORGOTTEN]])
+@pytest.mark.wide
+async def test_a_deletion_while_tiering_is_off_spares_exactly_the_segments_in_the_trash(
+    service, age, states
+):
+    """A finished deletion of the partition removes its last tiered offsets. A failed copy is not in the trash."""
+    now = service(DAY)
+    tiered = await brought_to(now.log, builders.remote_segment(now.where, 0, 49), FINISHED)
+    failed = await brought_to(now.log, builders.remote_segment(now.where, 50, 69), STARTED)
+    await now.delete(10)
+    for segment in (tiered, failed):
+        await move(now.log, segment, DELETING, GONE)
+    await move_deletion(now.log, now.where, *states)
+    await age(20 * HOUR)
+
+    await now.declare(80)
+
+    listed = await now.listed()
+    assert listed.kept_start_offset == 0
+    assert [(each.start_offset, each.end_offset) for each in listed.final] == [(50, 80)]
+    await age(4 * HOUR)
+    assert await now.deleted() == (80, 80)
 
 
 @pytest.mark.wide

@@ -9,9 +9,11 @@ import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
+from aquifer_core.cluster_metadata._trash import REBUILT
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import Row, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -67,18 +69,23 @@ WHERE {_IS_UNRECORDED} AND NOT {DELETION_SUSPENDED} LIMIT 500
 _OWN: Final = "(x.topic_id, x.partition) = (q.topic_id, q.partition)"
 # An erasure or a restore waits until the segments have arrived in the trash, and then takes them out of it.
 _IS_TAKEN: Final = "EXISTS (SELECT FROM trash_request r WHERE r.topic_id = q.topic_id AND r.updated_ms >= gone_ms) AS is_taken"
-# Partitions whose tiering is switched off. Their last tiered offsets stay until it is switched on again.
+IS_FAILED_COPY: Final = f"e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE '{REBUILT} %'"
+"""Whether the event `e`, which starts a segment's deletion, gives up a copy. Such a segment skips the trash."""
+_GONE_OFFSET: Final = f"""coalesce(max((gone_segment ->> 'end_offset')::bigint + 1) FILTER (WHERE gone_segment IS NOT NULL AND NOT EXISTS (
+    SELECT FROM remote_log_segment_event e
+    WHERE e.segment_id = x.segment_id AND e.to_state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND {IS_FAILED_COPY})), 0)"""
+# Partitions whose tiering is switched off. Once their segments are deleted, only the history says where those have ended.
 _SWITCHED_OFF: Final = text(f"""
-SELECT q.*, gone.*, {_IS_TAKEN}, (SELECT coalesce(max(highest_offset) + 1, 0) FROM remote_log_epoch x WHERE {_OWN}) AS tiered_offset
+SELECT q.*, gone_ms, {_IS_TAKEN}, greatest(gone_offset, (SELECT max(highest_offset) + 1 FROM remote_log_epoch x WHERE {_OWN})) AS tiered_offset
 FROM (SELECT topic_id, partition FROM {_GIVEN} JOIN remote_log_partition USING (topic_id, partition) WHERE delete_state IS NOT NULL) q, LATERAL (
-  SELECT max(timestamp_ms) AS gone_ms FROM remote_log_segment_event x
-  WHERE {_OWN} AND segment_id IS NOT NULL AND NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN})) gone
+  SELECT {_GONE_OFFSET} AS gone_offset, max(timestamp_ms) FILTER (WHERE NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN})) AS gone_ms
+  FROM remote_log_segment_event x WHERE {_OWN} AND segment_id IS NOT NULL) gone
 """)
 # The segments of an earlier time of tiering are in the trash on their own terms. A purge's events, in version 0, do not say where they ended.
 _UNTIERED: Final = f"""
 SELECT q.*, gone.*, {_IS_TAKEN}, (SELECT {DATABASE_NOW_MS} - number / 1000 FROM database_position WHERE writer = '{REBUILD_WRITER}') AS rebuilt_for_ms
 FROM ({{logs}}) q, LATERAL (
-  SELECT coalesce(max((gone_segment ->> 'end_offset')::bigint) + 1, 0) AS tiered_offset, max(timestamp_ms) AS gone_ms
+  SELECT {_GONE_OFFSET} AS tiered_offset, max(timestamp_ms) AS gone_ms
   FROM remote_log_segment_event x WHERE {_OWN} AND segment_id IS NOT NULL HAVING coalesce(min(version), 1) > 0) gone
 WHERE start_offset > tiered_offset OR is_exact
 """

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import structlog
 from aquifer.metadata.v1 import trash_service_pb2 as pb
-from aquifer_core.cluster_metadata._trash import REBUILT, Disposal
+from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
@@ -39,7 +39,12 @@ from aquifer_metadata.adapters.postgres.recovery.state import (
     save_state,
 )
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
-from aquifer_metadata.adapters.postgres.remote_log.fates import FATE_COLUMNS, FATE_JOINS, Fates
+from aquifer_metadata.adapters.postgres.remote_log.fates import (
+    FATE_COLUMNS,
+    FATE_JOINS,
+    IS_FAILED_COPY,
+    Fates,
+)
 from aquifer_metadata.adapters.postgres.remote_log.rows import segment_uuid
 from aquifer_metadata.adapters.postgres.trash import restoring
 from aquifer_metadata.adapters.postgres.trash.kept_starts import uncompacted_for_ms
@@ -54,7 +59,7 @@ _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _OWN: Final = "x.topic_id = q.topic_id AND x.partition = q.partition"
 _SEGMENTS: Final = text(f"""
 SELECT c.cluster_id, {FATE_COLUMNS}, e.reason, g.start_offset AS first_offset, g.end_offset,
-  coalesce(e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE '{REBUILT} %', false) AS is_failed_copy,
+  coalesce({IS_FAILED_COPY}, false) AS is_failed_copy,
   t.topic_id IS NULL AND p.delete_state IS NOT NULL
     AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = q.topic_id)
     AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = q.topic_id) AS is_released,
