@@ -171,8 +171,8 @@ class Security:
             ):
                 logger.warning("key_without_effect", key=", ".join(keys), needs=needs)
         if config.authorizes and (principal := self._own_principal()) not in config.super_users:
-            logger.warning(
-                "broker_is_not_super_user",
-                principal=principal,
-                remedy="add it to super.users; otherwise replication depends on a ClusterAction ACL",
-            )
+            remedy = "add it to super.users; otherwise replication depends on a ClusterAction ACL"
+            if principal == ANONYMOUS:
+                # As a super user, that principal would let every client without a login past all ACLs.
+                remedy = "replication needs a listener on which brokers sign in; name it in inter.broker.listener.name"
+            logger.warning("broker_is_not_super_user", principal=principal, remedy=remedy)
