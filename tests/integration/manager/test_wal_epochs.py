@@ -180,7 +180,7 @@ async def world(
         yield world
 
 
-async def test_a_copy_of_the_store_needs_the_newest_files(world, services, tmp_path):
+async def test_a_copy_of_the_store_needs_the_newest_files(world, services, ring, tmp_path):
     checkpointed = await world.commit(world.a, 1)
     await world.checkpoint(1)
     recent = await world.commit(world.b, 5)
@@ -188,7 +188,7 @@ async def test_a_copy_of_the_store_needs_the_newest_files(world, services, tmp_p
         shutil.copytree(tmp_path / "store", copy := tmp_path / f"copy-{number}")
         next(copy.glob(f"wal/v1/*/*/{file}")).unlink()
         with pytest.raises(InvalidConfigurationError, match=f"incomplete copy .*{file}"):
-            async with services.storage(folder=copy.name):
+            async with services.storage(folder=copy.name, encryption={"key_ring_file": ring.path}):
                 pass
 
 

@@ -82,9 +82,14 @@ async def test_a_replica_without_a_safeguard_starts_only_after_a_waiver(
         admin, refusal = replicas.admin, await replicas.refusal()
         assert setting in refusal
         assert f"`aquifer store waive {safeguard}`" in refusal
-        assert (await admin.run("store", "waive", safeguard)).code == 2
+        assert (await admin.run("store", "waive", safeguard, "--force")).code == 2
+        if safeguard == "key-ring":
+            refused = await admin.run("store", "waive", safeguard, "--yes")
+            assert (refused.code, "add --force" in " ".join(refused.err.split())) == (1, True)
         for changed in (True, False):
-            assert (await admin.json("store", "waive", safeguard, "--yes"))["changed"] is changed
+            assert (await admin.json("store", "waive", safeguard, "--force", "--yes"))[
+                "changed"
+            ] is changed
         await copy(storage)
         async with replicas.run() as plain:
             await copy(plain)
@@ -103,7 +108,7 @@ async def test_a_running_replica_stops_writing_once_another_encrypts(replicas):
         for change in (copy(plain), plain.delete_log_segment_data(earlier)):
             with pytest.raises(AquiferError):
                 await change
-        assert (await admin.run("store", "waive", "key-ring", "--yes")).code == 1
+        assert (await admin.run("store", "waive", "key-ring", "--force", "--yes")).code == 1
     assert replicas.segments() == 1
 
 

@@ -10,6 +10,7 @@ from aquifer_core.text.escaping import shell_arguments
 from aquifer_admin.output import documents
 from aquifer_admin.services.connection import Session
 from aquifer_admin.store.binding import Adoption, adopt_store, share_store
+from aquifer_admin.store.keys import require_nothing_encrypted
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.prompts import YesOption, confirm
 from aquifer_admin.terminal.render import Column, Report, progress_by_count, table
@@ -103,10 +104,16 @@ async def waive(
     safeguard: Annotated[
         Safeguard, typer.Argument(metavar="SAFEGUARD", help="key-ring, sse or metadata.")
     ],
+    *,
+    force: Annotated[
+        bool, typer.Option("--force", help="Even if encrypted objects would be unreadable.")
+    ] = False,
     yes: YesOption = False,
 ) -> Report:
     """Let storage services without a key ring, server-side encryption or a metadata service change a store that has had it."""
     effect = _WITHOUT[safeguard]
+    if safeguard is Safeguard.KEY_RING and not force:
+        await require_nothing_encrypted(session)
     if not yes:
         confirm(f"Waive {safeguard}?", effect)
     waived = await session.storage.waive_safeguard(safeguard=safeguard)

@@ -90,6 +90,17 @@ async def require_known_key(session: Session, key_id: str) -> None:
         raise UsageError(f"no key ring has key {key_id!r}; name one of {', '.join(known)}")
 
 
+async def require_nothing_encrypted(session: Session) -> None:
+    """Raises `PreconditionError` at the first object that needs a key."""
+    storage = await _newest_replica(session)
+    async with storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
+        async for reference in references:
+            raise PreconditionError(
+                f"objects such as {reference.object_key} are encrypted, and no service without the key ring can read them;"
+                " see `aquifer keys usage`. To make their records unreadable on purpose, add --force"
+            )
+
+
 async def read_link_keys(session: Session) -> tuple[dict[str, str], list[str]]:
     """Returns the key of each link's login by the link's name, or else a sentence that says why not."""
     try:
