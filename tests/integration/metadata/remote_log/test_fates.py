@@ -168,7 +168,7 @@ async def test_a_declared_deletion_that_failed_hides_nothing_once_tiering_ends(
     assert await now.deleted() == (60, 60)
 
     await metadata_database.write(
-        lambda connection: now.fates.tiering_ends(connection, to_uuid(now.where.topic_id))
+        lambda connection: now.fates.tiering_ends(connection, to_uuid(now.where.topic_id), "t", {})
     )
 
     assert await now.deleted() == (10, 10)
@@ -288,6 +288,26 @@ async def test_a_deletion_while_tiering_is_off_spares_exactly_the_segments_in_th
     assert [(each.start_offset, each.end_offset) for each in listed.final] == [(50, 80)]
     await age(4 * HOUR)
     assert await now.deleted() == (80, 80)
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize(("first_ms", "later_ms", "kept_start"), [(DAY, 0, 0), (0, DAY, 80)])
+async def test_segments_keep_the_grace_period_of_the_time_when_tiering_ended(
+    service, metadata_database, first_ms, later_ms, kept_start
+):
+    first = service(first_ms)
+    await first.tier(0, 49)
+    await metadata_database.write(
+        lambda connection: first.fates.tiering_ends(
+            connection, to_uuid(first.where.topic_id), "t", {}
+        )
+    )
+    await move_deletion(first.log, first.where, MARKED)
+
+    later = service(later_ms)
+    await later.declare(80)
+
+    assert (await later.listed()).kept_start_offset == kept_start
 
 
 @pytest.mark.wide

@@ -55,6 +55,8 @@ remote_log_partition = _table(
     Column("history_from_ms", BigInteger),
     # The last generation given to a replacement. Only that replacement can be committed.
     Column("generation", BigInteger, nullable=False, server_default="0"),
+    # The grace period of the segments when a broker node's topic last had its tiering switched off.
+    Column("untiered_grace_ms", BigInteger),
     # Nearly always empty, whatever the number of partitions and of those that were deleted.
     Index(
         "remote_log_partition_deleting",

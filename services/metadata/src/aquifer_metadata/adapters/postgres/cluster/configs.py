@@ -129,7 +129,7 @@ class SqlConfigStore:
                 await tiering_switch.reopen(connection, topic_id, **origin)
                 await apply_transition(transaction, _is_of(name), leadership.tiered_again)
         elif is_true(before, REMOTE_STORAGE_ENABLE) and not validate_only:
-            await self.fates.tiering_ends(connection, topic_id)
+            await self.fates.tiering_ends(connection, topic_id, name, after)
             # A cancelled conversion also ends tiering, but is not meant to cost a record.
             if any(change.key == REMOTE_STORAGE_ENABLE for change in changes):
                 await give_up_remote_part(connection, topic_id)

@@ -37,7 +37,7 @@ _IS_UNRECORDED: Final = f"{CONFIRMED} > coalesce((k.steps -> -1 ->> 1)::bigint, 
 # An earlier release has not recorded a deletion without a trash, but the history dates it.
 FATE_COLUMNS: Final = f"""q.topic_id, q.partition, coalesce(p.topic, a.topic, t.name, k.topic) AS topic, t.configs, k.start_offset, k.steps,
   {_REPORTED} AS reported_offset, {CONFIRMED} AS confirmed_offset,
-  p.earliest_log_offset, p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
+  p.earliest_log_offset, p.untiered_grace_ms, p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
   {DATABASE_NOW_MS} AS now_ms, CASE WHEN {_IS_UNRECORDED} THEN (
     SELECT max(timestamp_ms) FROM remote_log_segment_event x
     WHERE (x.topic_id, x.partition, x.earliest_log_offset) = (q.topic_id, q.partition, {CONFIRMED})) END AS moved_ms"""
@@ -61,6 +61,9 @@ ON CONFLICT (topic_id, partition) DO UPDATE SET (start_offset, steps, topic) = (
 """)
 _WITH_STEPS: Final = text(
     "SELECT topic_id, partition FROM kept_start WHERE topic_id = :topic_id AND steps <> '[]'"
+)
+_SAVE_GRACE: Final = text(
+    "UPDATE remote_log_partition SET untiered_grace_ms = :grace_ms WHERE topic_id = :topic_id"
 )
 _UNRECORDED: Final = text(f"""
 SELECT topic_id, partition FROM (SELECT topic_id, partition FROM remote_log_partition) q {FATE_JOINS}
@@ -166,8 +169,16 @@ class Fates:
         """Records that the deletions while a topic was not tiered were final, because its first segments can have those records."""
         await self._record_final(connection, _OF_NODES, {"topic_id": topic_id})
 
-    async def tiering_ends(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
-        """Forgets the declared starts that have not come about, because the records below them now go to the trash with all others."""
+    async def tiering_ends(
+        self,
+        connection: AsyncConnection,
+        topic_id: uuid.UUID,
+        name: str,
+        configs: Mapping[str, str],
+    ) -> None:
+        """Records the grace period of the segments that now go to the trash. Forgets the declared starts that have not come about."""
+        grace_ms = self._policy.rules().grace_ms_of(name, configs)
+        await connection.execute(_SAVE_GRACE, {"topic_id": topic_id, "grace_ms": grace_ms})
         rows = await connection.execute(_WITH_STEPS, {"topic_id": topic_id})
 
         def confirmed(_: Key, row: Row[Any]) -> KeptStart:
@@ -241,8 +252,10 @@ class Fates:
         before: int | None,
         after: int,
         at_ms: int | None = None,
+        *,
+        grace_ms: int | None = None,
     ) -> KeptStart:
-        grace_ms = self.grace_ms(row)
+        grace_ms = self.grace_ms(row) if grace_ms is None else grace_ms
         # A final deletion must not wait for the clock that is behind.
         now_ms = max(self._clock.now_ms(), row.now_ms) if grace_ms else self.earlier_ms(row)
         return kept.after_rise(before, after, at_ms or now_ms, grace_ms)
@@ -253,7 +266,12 @@ class Fates:
         """Records a final deletion. The records that are also in segments of an `earlier` time of tiering keep those segments' time in the trash."""
         if not earlier.is_taken:
             kept = self._after_rise(
-                kept, row, None, min(after, earlier.tiered_offset), earlier.gone_ms
+                kept,
+                row,
+                None,
+                min(after, earlier.tiered_offset),
+                earlier.gone_ms,
+                grace_ms=row.untiered_grace_ms,
             )
         # Without a time, it counts only as far as the leader confirms it.
         return kept.after_rise(None, after, 0, 0)
