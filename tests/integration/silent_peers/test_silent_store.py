@@ -34,7 +34,7 @@ def addresses(proxy, monkeypatch):
 @pytest.fixture
 def options(s3_server, bucket, addresses):
     return S3Options(
-        endpoint="store.test:9000",
+        endpoint="http://store.test:9000",
         bucket=bucket,
         access_key=s3_server.access_key,
         secret_key=s3_server.secret_key,

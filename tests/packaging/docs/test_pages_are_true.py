@@ -161,7 +161,9 @@ def test_its_aquifer_commands_and_their_options_exist(page: Path) -> None:
         leaves = rest[0].split("|") if rest and "" not in _commands_below(first) else [""]
         for leaf in leaves:
             command = _command(first, leaf) if leaf else _command(first)
-            known = {option for each in command.params for option in each.opts}
+            known = {
+                option for each in command.params for option in (*each.opts, *each.secondary_opts)
+            }
             assert set(options) <= known, code
 
 
