@@ -140,23 +140,20 @@ async def test_a_topic_that_opts_out_is_gone_at_once(service, name, configs):
     assert state.final_topics == "private-.*"
 
 
-@pytest.mark.parametrize(
-    "fields",
-    [
-        {"name": "ordres"},
-        {"num_partitions": 1},
-        {"replication_factor": 2},
-        {"configs": TIERED},
-    ],
-)
-async def test_a_request_that_would_leave_the_records_behind_is_refused(service, fields):
+async def test_a_request_that_would_leave_the_records_behind_is_refused(service):
     await service.register(2)
     orders = await service.topic(num_partitions=2)
     await service.delete(orders)
 
-    assert (await service.restore(orders, **fields)).error_reason
+    for fields in (
+        {"name": "ordres"},
+        {"num_partitions": 1},
+        {"replication_factor": 2},
+        {"configs": TIERED},
+    ):
+        assert (await service.restore(orders, **fields)).error_reason, fields
+        assert await service.fate(orders) == "kept"
 
-    assert await service.fate(orders) == "kept"
     assert not (await service.restore(orders)).error_reason
 
 

@@ -187,20 +187,16 @@ async def test_segments_are_counted_by_plugin(admin, metadata_channel, monkeypat
     assert [each.segment_id.topic_id_partition.partition for each in sample.segments] == [0]
 
 
-@pytest.mark.parametrize(
-    ("cluster", "broker", "topic_id"),
-    [
+async def test_an_invalid_report_is_refused(stub):
+    for cluster, broker, topic_id in (
         ("", 1, ORDERS),
         ("a\0", 1, ORDERS),
         ("a" * 256, 1, ORDERS),
         ("a", -1, ORDERS),
         ("a", 1, "short"),
-    ],
-    ids=["no cluster", "NUL", "long cluster", "negative broker", "bad topic id"],
-)
-async def test_an_invalid_report_is_refused(stub, cluster, broker, topic_id):
-    with pytest.raises(InvalidRequestError):
-        await report(stub, cluster, broker, topic_id)
+    ):
+        with pytest.raises(InvalidRequestError):
+            await report(stub, cluster, broker, topic_id)
 
 
 async def watch_findings(admin):
