@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import sys
 import urllib.request
 from functools import partial
@@ -42,6 +43,9 @@ def shell(docker_engine, tmp_path):
 
 def update(folder, copy):
     """Brokers look for tiered segments to delete every five seconds instead of minutes."""
+    # A module of the other version would hide one of the same name.
+    for name in ("libs", "services", "clients"):
+        shutil.rmtree(folder / name, ignore_errors=True)
     copy(folder)
     for name in ("docker", "kafka"):
         with (folder / "deploy" / name / "server.properties").open("a") as file:
