@@ -115,7 +115,6 @@ test-hosts: setup ## Cut the network between real processes in namespaces, and p
 	$(RUN) PYTHONPATH=tests $(BIN)/python -m hosts tests/hosts -p no:randomly --timeout 900 -rfEs $(REPORT)/hosts.xml $(ARGS)
 test-containers: setup ## Follow the manual with Docker Compose, and on a Kubernetes cluster of one node; run it before a release
 	$(RUN) $(BIN)/pytest tests/containers -p no:randomly --timeout 3600 -rfEs --durations 0 --durations-min 10 $(ARGS)
-test-images: test-containers ## Another name for test-containers
 soak: setup ## The simulation's enumeration, long runs under load, and the rolling upgrade
 	$(RUN) $(BIN)/pytest tests/soak --timeout 3600 -rfEs $(ARGS)
 simulate: setup ## Run the simulation (ARGS='sample', 'enumeration', or what a failure prints)
@@ -142,4 +141,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
-.PHONY: help setup lock clean java dist release fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-hosts test-containers test-images soak simulate fuzz bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java dist release fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-hosts test-containers soak simulate fuzz bench demo demo-kafka demo-diskless up down status

@@ -14,14 +14,14 @@ from aquifer_core.errors import (
     NotLeaderError,
     UnavailableError,
 )
-from aquifer_core.formats.log_dir._producer_rows import join_snapshots
+from aquifer_core.formats.log_dir.producer_rows import join_snapshots
 from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
-from aquifer_core.journal._stubs import stub, stub_size
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.generations import start_of
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.rounds import Head, Round
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, ShardClaim, ShardReport, StoredLog
+from aquifer_core.journal.stubs import stub, stub_size
 from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.journal import store as sql_store

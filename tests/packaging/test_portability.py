@@ -12,8 +12,8 @@ _LINUX_ONLY = re.compile(
 )
 # Each is behind `sys.platform` or `hasattr`.
 _GUARDED = {
-    ("_launch.py", "os.setresgid"),
-    ("_launch.py", "os.setresuid"),
+    ("launch.py", "os.setresgid"),
+    ("launch.py", "os.setresuid"),
     ("filesystem.py", "os.getxattr"),
     ("filesystem.py", "os.setxattr"),
     ("log_file.py", "os.RWF_NOWAIT"),

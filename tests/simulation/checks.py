@@ -5,7 +5,7 @@ import functools
 import time
 from collections import defaultdict
 
-from aquifer_core.config._linked import LINKED
+from aquifer_core.config.linked import LINKED
 
 from simulation.machine.world import world
 from simulation.model import excuses, rules, statements

@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 import psutil
 import psycopg
-from aquifer_client.journal._shard_clients import ShardClients
 from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_client.journal.shard_clients import ShardClients
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.cluster_metadata.wal import WalFileId

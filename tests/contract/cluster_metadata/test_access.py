@@ -12,7 +12,7 @@ from aquifer_core.cluster_metadata.access import (
     ResourceType,
     ScramCredential,
 )
-from aquifer_core.config._withholding import Guard
+from aquifer_core.config.withholding import Guard
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from fixtures.broker.cluster_steps import register, snapshot
 

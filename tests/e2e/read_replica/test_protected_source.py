@@ -1,7 +1,7 @@
 """A read replica without an authorizer serves nothing of a source that has one."""
 
 import pytest
-from aquifer_core.config._withholding import ALLOW_UNPROTECTED
+from aquifer_core.config.withholding import ALLOW_UNPROTECTED
 from fixtures.apache_kafka.cluster import kafka_stack_settings
 from fixtures.polling import eventually
 from fixtures.stack.linked_pair import AUTHORIZED

@@ -21,7 +21,7 @@ from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_admin.web.attention import findings as console_findings
 from aquifer_admin.web.queries import Queries
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.health._roster import RUNNING, SILENT, STOPPED, Replica
+from aquifer_core.health.roster import RUNNING, SILENT, STOPPED, Replica
 from aquifer_metadata.adapters.postgres.cluster.roster import SqlRosterStore
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.app import running_server

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManager
-from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
+from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
 from aquifer_metadata.app import running_server as running_metadata
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.cluster import broker_to_pb

@@ -7,8 +7,8 @@ import psycopg
 import pytest
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_core.config._protection import PROTECTED
-from aquifer_core.config._withholding import ALLOW_UNPROTECTED
+from aquifer_core.config.protection import PROTECTED
+from aquifer_core.config.withholding import ALLOW_UNPROTECTED
 from aquifer_core.errors import AquiferError
 from aquifer_manager.adapters.links import promotion
 from fixtures.polling import eventually

@@ -19,7 +19,7 @@ from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
     ReplicaSourceServiceStub,
 )
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
+from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, STATELESS_FEATURE
 from aquifer_core.errors import (

@@ -93,8 +93,7 @@ async def test_a_passing_check_loads_no_library_but_grpc(tmp_path: Path, is_secu
     loaded = {line.rpartition("| ")[2].strip() for line in done.stderr.splitlines()}
     assert "grpc" in loaded
     assert not loaded & {"opentelemetry", "pydantic", "structlog"}
-    # This one keeps the old paths of moved modules, and needs only the standard library.
-    assert {name for name in loaded if name.startswith("aquifer_core.")} <= {"aquifer_core._moved"}
+    assert not [name for name in loaded if name.startswith("aquifer_core.")]
 
 
 @pytest.mark.parametrize(

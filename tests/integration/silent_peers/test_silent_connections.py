@@ -10,9 +10,9 @@ import pytest
 from aquifer_broker.peers.client import _Connection
 from aquifer_broker.protocol.client import Reply
 from aquifer_broker.protocol.listener import acceptor
-from aquifer_client._kafka import connection as probed
-from aquifer_client._kafka.brokers import UnreachableError
-from aquifer_client._kafka.wire import Connections
+from aquifer_client.kafka import connection as probed
+from aquifer_client.kafka.brokers import UnreachableError
+from aquifer_client.kafka.wire import Connections
 from aquifer_client.topic_metadata.kafka_log import KafkaLog
 from aquifer_rpc.server.lifecycle import _options
 from aquifer_rpc.settings import GrpcServerSettings

@@ -12,7 +12,7 @@ import pytest
 from aquifer.storage.v1.segment_trash_service_pb2 import EmptyTrashRequest
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManager
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.errors import AquiferError, InternalError, InvalidRequestError
 from aquifer_core.ports import RetentionCandidate, RetentionReason
 from aquifer_core.runtime.clock import SystemClock

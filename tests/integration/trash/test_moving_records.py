@@ -8,7 +8,7 @@ from aquifer_admin.commands import trash as commands
 from aquifer_admin.recovery import deleted_topic
 from aquifer_admin.trash import contents, in_place, requests
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.runtime import _patience
+from aquifer_core.runtime import patience
 from aquifer_storage.adapters.trash import work
 from aquifer_storage.adapters.trash.requests import Attempt
 from aquifer_storage.domain.trash.intake import TrashIntake
@@ -282,7 +282,7 @@ async def test_erasing_waits_for_a_segment_that_the_store_is_about_to_keep(
     await cluster.delete_records(TOPIC, 10)
     await asked.wait()
     with monkeypatch.context() as impatient:
-        impatient.setattr(_patience, "_PATIENCE_S", 0.1)
+        impatient.setattr(patience, "_PATIENCE_S", 0.1)
         impatient.setattr(requests, "follow", _patient_follow)
         for _ in range(failures):
             await cluster.json(f"aquifer trash empty {name} --yes", exit_code=1)

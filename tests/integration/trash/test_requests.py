@@ -11,7 +11,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     UnavailableError,
 )
-from aquifer_core.runtime import _patience
+from aquifer_core.runtime import patience
 from aquifer_metadata.adapters.postgres.trash import requests as stored_requests
 from aquifer_storage.adapters.trash import work
 from aquifer_storage.domain.trash.purge import TrashPurge
@@ -130,7 +130,7 @@ async def test_the_command_and_status_name_what_holds_a_request_up(cluster, monk
 
     with monkeypatch.context() as patch:
         patch.setattr(TrashPurge, "erase", failing)
-        patch.setattr(_patience, "_PATIENCE_S", 2.0)
+        patch.setattr(patience, "_PATIENCE_S", 2.0)
         with pytest.raises(UnavailableError, match=r"no progress .*the store is down"):
             await cluster.json("aquifer trash empty tiered --yes")
         assert "the store is down" in (await cluster.json("aquifer status"))["trash"]["notice"]

@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer_core.errors import PreconditionError, RemoteResourceNotFoundError, UnavailableError
-from aquifer_core.runtime import _patience
+from aquifer_core.runtime import patience
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.ports import Surcharge
 from fixtures.broker.node import bootstrap
@@ -182,7 +182,7 @@ async def test_a_restore_waits_for_the_segments_of_disabled_tiering(cluster, mon
     await cluster.json(f"aquifer topics alter tiered {DISABLE}")
 
     with monkeypatch.context() as patch:
-        patch.setattr(_patience, "_PATIENCE_S", 0.1)
+        patch.setattr(patience, "_PATIENCE_S", 0.1)
         with pytest.raises(PreconditionError, match="only 2 deleted segments that a manager"):
             await cluster.json("aquifer trash restore tiered --as back")
     await cluster.start(1)

@@ -9,12 +9,12 @@ from aquifer_broker.log.values import FetchIsolation
 from aquifer_coordinator.domain.results import RememberedResults
 from aquifer_coordinator.domain.sequencer import Sequencer
 from aquifer_core.formats.batches.record_batch import TimestampType, iter_batches
-from aquifer_core.journal._stubs import brief
 from aquifer_core.journal.commits import Code, EndRequest
 from aquifer_core.journal.entries import Bounds, Kind, batch_of, split_entries
 from aquifer_core.journal.placeholder import append_materialised, parse_placeholder
 from aquifer_core.journal.rounds import Head
 from aquifer_core.journal.store import StoredLog
+from aquifer_core.journal.stubs import brief
 from aquifer_core.producers.errors import ProducerError
 from aquifer_core.producers.values import AppendOrigin
 from fixtures.broker.logs import end_marker

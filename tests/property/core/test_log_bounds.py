@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer_core.cluster_metadata.gaps import Gap
-from aquifer_core.health._bounds import Basis, KnownBounds, SeenBounds, compared
+from aquifer_core.health.bounds import Basis, KnownBounds, SeenBounds, compared
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule

@@ -2,7 +2,7 @@
 
 import json
 
-from aquifer_core.config._linked import LINKED, is_being_copied
+from aquifer_core.config.linked import LINKED, is_being_copied
 
 from simulation import checks
 from simulation.model import excuses, statements

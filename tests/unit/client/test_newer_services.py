@@ -5,7 +5,7 @@ from typing import Any
 from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer_client import TaskType
-from aquifer_client._manager_values import partition_state_from_pb
+from aquifer_client.manager_values import partition_state_from_pb
 from aquifer_core.ids import KafkaUuid
 
 

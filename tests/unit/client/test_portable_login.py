@@ -1,9 +1,9 @@
 """A link's login travels without files."""
 
 import pytest
-from aquifer_client._kafka.login import check_portable, portable
+from aquifer_client.kafka.login import check_portable, portable
 from aquifer_client.kafka_security import security_arguments
-from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES
+from aquifer_core.cluster_metadata.links import PLAIN_PROPERTIES
 from aquifer_core.errors import InvalidConfigurationError
 from fixtures.clients.key_stores import PASSWORD, key_store, trust_store
 from fixtures.tls_authority import Authority

@@ -6,11 +6,7 @@ from dataclasses import replace
 
 import pytest
 from aquifer_core.bounds.records import PRODUCERS_PER_PARTITION
-from aquifer_core.formats.log_dir._producer_rows import (
-    add_outcomes,
-    join_snapshots,
-    merge_snapshots,
-)
+from aquifer_core.formats.log_dir.producer_rows import add_outcomes, join_snapshots, merge_snapshots
 from aquifer_core.formats.log_dir.producer_snapshot import decode_producers, encode_producers
 from aquifer_core.journal.entries import Marker
 from aquifer_core.producers.state import ProducerState

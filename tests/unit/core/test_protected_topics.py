@@ -4,10 +4,10 @@ from types import SimpleNamespace as Row
 
 import pytest
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
-from aquifer_core.config._linked import LINKED
-from aquifer_core.config._protection import PROTECTED, is_protected, with_protection
-from aquifer_core.config._withholding import Guard, withheld_findings
 from aquifer_core.config.declared import configs_to_store, declared_configs
+from aquifer_core.config.linked import LINKED
+from aquifer_core.config.protection import PROTECTED, is_protected, with_protection
+from aquifer_core.config.withholding import Guard, withheld_findings
 from aquifer_core.errors import InvalidConfigurationError
 
 COPIES = [{LINKED: "old,id,copying"}, {READ_REPLICA_OF: "source"}]

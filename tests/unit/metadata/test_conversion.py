@@ -4,7 +4,7 @@ import gzip
 from dataclasses import replace
 
 import pytest
-from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog, latest_logs
+from aquifer_core.cluster_metadata.hand_over import HandOver, SealedLog, latest_logs
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.topology import (
     CONVERSION_FEATURE,

@@ -1,7 +1,7 @@
 """The kept start follows the log start a grace period later, and never sooner."""
 
 import pytest
-from aquifer_core.cluster_metadata._trash import TrashRules
+from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_metadata.domain.kept_start import KeptStart
 from aquifer_metadata.domain.trash import DeletedSegment, keep_ms
 from hypothesis import given

@@ -3,7 +3,7 @@
 from unittest.mock import patch
 
 import pytest
-from aquifer_core.health._roster import (
+from aquifer_core.health.roster import (
     NOT_SERVING,
     RUNNING,
     SILENT,

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
-from aquifer_core.text._arguments import Parser
+from aquifer_core.text.arguments import Parser
 from aquifer_rpc.process.gc_tuning import collecting_at_intervals, loading
 
 with loading():

@@ -8,8 +8,8 @@ identifiers and segment types come from `aquifer_core`.
 
 from typing import TYPE_CHECKING
 
-from aquifer_client._cluster import ClusterMetadataClient
-from aquifer_client._cluster_values import (
+from aquifer_client.cluster import ClusterMetadataClient
+from aquifer_client.cluster_values import (
     Broker,
     ClusterSnapshot,
     ConfigResource,
@@ -19,9 +19,9 @@ from aquifer_client._cluster_values import (
     Topic,
     TopicResult,
 )
-from aquifer_client._config import RemoteRoleConfig
-from aquifer_client._manager import RemoteLogManagerClient
-from aquifer_client._manager_values import (
+from aquifer_client.config import RemoteRoleConfig
+from aquifer_client.manager import RemoteLogManagerClient
+from aquifer_client.manager_values import (
     FoundOffset,
     PartitionState,
     RemoteFetchPlan,
@@ -29,8 +29,8 @@ from aquifer_client._manager_values import (
     TaskState,
     TaskType,
 )
-from aquifer_client._metadata import GrpcRemoteLogMetadataManager
-from aquifer_client._storage import GrpcRemoteStorageManager
+from aquifer_client.metadata import GrpcRemoteLogMetadataManager
+from aquifer_client.storage import GrpcRemoteStorageManager
 
 if TYPE_CHECKING:
     from aquifer_client.topic_metadata.manager import TopicBasedRemoteLogMetadataManager

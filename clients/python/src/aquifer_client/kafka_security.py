@@ -5,7 +5,7 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from aquifer_core.text._jaas import parse_login_module
+from aquifer_core.text.jaas import parse_login_module
 
 from aquifer_client.kafka_oauth.login import ENDPOINT, METHOD, OAuthLogin
 from aquifer_client.kafka_tls import stores

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
-from aquifer_core.text._arguments import Parser
+from aquifer_core.text.arguments import Parser
 from aquifer_core.text.escaping import escaped_lines
 from aquifer_core.text.redaction import without_url_passwords
 from aquifer_rpc.settings import LogLevel, LogSettings

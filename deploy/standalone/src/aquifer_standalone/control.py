@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, chdir, closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, PreconditionError, UnavailableError
 
 from aquifer_standalone.instructions import restart_advice

@@ -17,7 +17,7 @@ from aquifer_standalone.unprivileged import UnprivilegedUser
 
 logger = structlog.get_logger(__name__)
 
-_LAUNCHER = Path(__file__).with_name("_launch.py")
+_LAUNCHER = Path(__file__).with_name("launch.py")
 _PROBE_INTERVAL_S = 0.05
 
 

@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 from aquifer_core.cluster_metadata.identity import USER_AGENT
 from aquifer_core.errors import InvalidConfigurationError, UnavailableError
-from aquifer_core.journal._shards import SHARDS_USER_AGENT
+from aquifer_core.journal.shards import SHARDS_USER_AGENT
 
 from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
 from aquifer_rpc.client.call_record import CallRecord

@@ -5,8 +5,8 @@ from contextlib import aclosing
 from itertools import groupby
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
+from aquifer_core.concurrency.time_slices import TimeSlices
 
 from aquifer_rpc.convert.cluster import topic_from_pb, update_from_pb
 

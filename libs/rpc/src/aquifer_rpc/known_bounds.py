@@ -6,7 +6,7 @@ from typing import Final
 from aquifer.metadata.v1 import audit_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.health._bounds import Basis, Divergence, KnownBounds, Loss, Move
+from aquifer_core.health.bounds import Basis, Divergence, KnownBounds, Loss, Move
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.runtime.gathered import RequestBatcher
 

@@ -12,7 +12,7 @@ from aquifer.metadata.v1.roster_service_pb2 import DescribeRosterRequest, Report
 from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
-from aquifer_core.health._roster import RUNNING, STOPPED, Callee, Replica
+from aquifer_core.health.roster import RUNNING, STOPPED, Callee, Replica
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 from aquifer_broker.log.compaction.compactor import CleanerSettings
-from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog
+from aquifer_core.cluster_metadata.hand_over import HandOver, SealedLog
 from aquifer_core.config.conversion import Phase, conversion_of
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import RemoteStorageUnavailableError

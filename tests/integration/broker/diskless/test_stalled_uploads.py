@@ -13,9 +13,9 @@ import pytest
 from aquifer_broker.diskless.uploads import WalUploads
 from aquifer_client.wal import GrpcWalStore
 from aquifer_coordinator.settings import CoordinatorSettings
-from aquifer_core._concurrency import write_repeater
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection
+from aquifer_core.concurrency import write_repeater
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import connect

@@ -6,8 +6,8 @@ from dataclasses import replace
 import builders
 import pytest
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
 from aquifer_core.cluster_metadata.recovery import LocalLog
+from aquifer_core.cluster_metadata.trash import TRASH_ENABLE
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.state import RemotePartitionDeleteState

@@ -6,7 +6,7 @@ import uuid
 import psycopg
 import pytest
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import DeleteTopicsRequest
-from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
+from aquifer_core.cluster_metadata.trash import TRASH_ENABLE
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4, ChangeSignal

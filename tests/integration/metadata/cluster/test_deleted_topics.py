@@ -12,7 +12,7 @@ from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
+from aquifer_core.cluster_metadata.trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.errors import RemoteResourceNotFoundError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState

@@ -10,7 +10,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.audit_service_pb2 import AcceptGapsRequest
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, Basis
+from aquifer_core.health.bounds import DECLARED_STARTS_FEATURE, Basis
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.bounds_audit import BoundsAudit

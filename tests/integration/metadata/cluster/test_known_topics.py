@@ -8,7 +8,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_broker.transactions.last_ended import Ended, LastEnded, Position
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
+from aquifer_core.cluster_metadata.trash import TRASH_ENABLE
 from aquifer_core.errors import InvalidRequestError, InvalidStateTransitionError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState

@@ -8,8 +8,8 @@ from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.identity import USER_AGENT
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal._shards import SHARDS_FEATURE, SHARDS_USER_AGENT
 from aquifer_core.journal.logs import COORDINATED_FEATURE
+from aquifer_core.journal.shards import SHARDS_FEATURE, SHARDS_USER_AGENT
 from aquifer_core.journal.store import ShardClaim
 from aquifer_core.state import RemotePartitionDeleteState
 from aquifer_metadata.adapters.postgres.cluster.older_processes import (

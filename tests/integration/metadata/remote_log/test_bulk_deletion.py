@@ -8,7 +8,7 @@ from dataclasses import replace
 import builders
 import pytest
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.errors import InvalidRequestError, StaleLeaderEpochError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.remote_log.segment_lifecycle import COPY_FAILED

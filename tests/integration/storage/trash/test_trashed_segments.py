@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import builders
 import pytest
 from aquifer.storage.v1.segment_trash_service_pb2 import ListTrashRequest
-from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
+from aquifer_core.cluster_metadata.trash import Disposal
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import IndexType

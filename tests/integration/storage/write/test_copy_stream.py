@@ -9,7 +9,7 @@ import builders
 import pytest
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_client._segment_parts import copy_messages, encode_copy_message
+from aquifer_client.segment_parts import copy_messages, encode_copy_message
 from aquifer_core.errors import (
     AquiferError,
     CorruptSegmentError,

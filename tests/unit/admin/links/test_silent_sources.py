@@ -7,8 +7,8 @@ import pytest
 from aquifer_admin.kafka.cluster import Topic
 from aquifer_admin.links.batches import Cursor, keep_to_quotas
 from aquifer_core.errors import InvalidRequestError, UnavailableError
-from aquifer_core.formats._message_shape import readable_response
 from aquifer_core.formats.batches.records import Record, encode_batch
+from aquifer_core.formats.message_shape import readable_response
 from aquifer_manager.adapters.links.reader import SourceReader
 from aquifer_manager.adapters.links.source import Login, Source, SourceLog, SourcePartition
 from aquifer_manager.domain.links.configs import LinkedConfigs, SourceConfig

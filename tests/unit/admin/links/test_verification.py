@@ -9,7 +9,7 @@ from aquifer_admin.links.companions import GroupComparison, compare_configs
 from aquifer_admin.links.verification import compare_topics
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_client._kafka.wire import Connections
+from aquifer_client.kafka.wire import Connections
 from aquifer_core.errors import PreconditionError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.formats.batches.records import Record, encode_batch

@@ -12,8 +12,8 @@ from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter, WriteRequest
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.tail_readers import TailReaders
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import UnavailableError
 from aquifer_core.journal.commits import Code, Result
 from aquifer_core.journal.placeholder import encoded_coordinates

@@ -5,8 +5,8 @@ from itertools import count
 
 import pytest
 from aquifer_broker.diskless.uploads import WalUploads
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import UnavailableError
 from fixtures.broker.producer_models import now_s
 from fixtures.virtual_loop import run_virtually

@@ -9,8 +9,8 @@ import pytest
 from aquifer_broker.diskless.reads import cache as cache_module
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.reads.downloads import WalDownloads
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import CorruptDataError
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.placeholder import Coordinates

@@ -10,7 +10,7 @@ import pytest
 from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 from aquifer_broker.protocol.writer import Output, message_bytes, message_writer
-from aquifer_core.formats._message_shape import without_none
+from aquifer_core.formats.message_shape import without_none
 from aquifer_core.ids import KafkaUuid
 from fixtures.kio_entities import build
 from kio.index import load_request_schema, load_response_schema

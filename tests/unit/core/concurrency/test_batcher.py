@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from aquifer_core._concurrency.batcher import Batcher
+from aquifer_core.concurrency.batcher import Batcher
 
 
 class Doubler:

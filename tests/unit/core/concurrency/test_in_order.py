@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 import pytest
-from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.concurrency.fan_out import in_order
 
 
 class Works:

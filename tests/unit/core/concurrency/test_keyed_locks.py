@@ -1,6 +1,6 @@
 import weakref
 
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
 
 
 async def test_each_key_has_its_own_lock_while_it_is_held():

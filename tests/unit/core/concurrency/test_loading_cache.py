@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from aquifer_core._concurrency.loading_cache import LoadingCache
+from aquifer_core.concurrency.loading_cache import LoadingCache
 
 
 class Loader:

@@ -1,6 +1,6 @@
 import asyncio
 
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 
 
 async def test_a_failure_is_reported_and_the_other_tasks_continue():

@@ -4,7 +4,7 @@ import pytest
 from aquifer_broker.config.jaas import parse_jaas
 from aquifer_client.kafka_security import librdkafka_security, security_arguments
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.text._jaas import format_login_module
+from aquifer_core.text.jaas import format_login_module
 
 MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
 START = f'{MODULE} required username="guest"'

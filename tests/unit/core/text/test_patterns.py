@@ -1,9 +1,9 @@
 """The patterns of links, and the names in them."""
 
 import pytest
-from aquifer_core.cluster_metadata._links import LinkPatterns
+from aquifer_core.cluster_metadata.links import LinkPatterns
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.text._patterns import alternatives
+from aquifer_core.text.patterns import alternatives
 
 
 def test_patterns_match_whole_names():

@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS, LinkPatterns
+from aquifer_core.cluster_metadata.links import CLIENT_SETTINGS, LinkPatterns
 from aquifer_manager.domain.links.applications import Usage
 from aquifer_manager.domain.links.checklist import needed_topics
 from aquifer_manager.domain.links.configs import FOREIGN_DEFAULTS, LinkedConfigs, SourceConfig

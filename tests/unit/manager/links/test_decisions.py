@@ -1,7 +1,7 @@
 """A link's decisions about history, gaps, tombstones, configs and how far a copy is behind."""
 
 import pytest
-from aquifer_core.cluster_metadata._links import Check
+from aquifer_core.cluster_metadata.links import Check
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.formats.batches.control_records import (
     ControlRecordType,

@@ -4,8 +4,8 @@ from types import SimpleNamespace as Row
 
 import pytest
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_client._kafka.brokers import UnsupportedError
-from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS, LinkPatterns
+from aquifer_client.kafka.brokers import UnsupportedError
+from aquifer_core.cluster_metadata.links import CLIENT_SETTINGS, LinkPatterns
 from aquifer_manager.adapters.links import settings as of_settings
 from aquifer_manager.adapters.links.source import Source
 

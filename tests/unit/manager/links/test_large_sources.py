@@ -5,7 +5,7 @@ from types import SimpleNamespace as Row
 
 import pytest
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import LinkPatterns
+from aquifer_core.cluster_metadata.links import LinkPatterns
 from aquifer_core.errors import ErrorReason
 from aquifer_manager.adapters.links import access as of_access
 from aquifer_manager.adapters.links import groups as of_groups

@@ -1,7 +1,7 @@
 """A link's login opens only for the purpose that it was sealed for."""
 
 import pytest
-from aquifer_core.cluster_metadata._links import login_purpose
+from aquifer_core.cluster_metadata.links import login_purpose
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.domain.transform.sealed_secrets import seal, unseal

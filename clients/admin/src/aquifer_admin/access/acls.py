@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, Final
 
-from aquifer_client._kafka.brokers import Address
+from aquifer_client.kafka.brokers import Address
 from aquifer_core.cluster_metadata.access import Acl, Permission
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 

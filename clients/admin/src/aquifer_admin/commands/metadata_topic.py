@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from aquifer_client._kafka.brokers import address_text
+from aquifer_client.kafka.brokers import address_text
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, USE_TOPIC
 from aquifer_core.ids import TopicIdPartition
 

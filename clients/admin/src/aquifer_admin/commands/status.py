@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from dataclasses import asdict
 
 import typer
-from aquifer_core.health._roster import RUNNING, Replica
 from aquifer_core.health.findings import FindingCode
+from aquifer_core.health.roster import RUNNING, Replica
 from aquifer_core.text.amounts import as_bytes, as_duration
 from rich.console import RenderableType
 

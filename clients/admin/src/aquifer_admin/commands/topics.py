@@ -14,8 +14,8 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicResult,
 )
-from aquifer_core.config._linked import link_of
 from aquifer_core.config.declared import implied_of
+from aquifer_core.config.linked import link_of
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,

@@ -5,8 +5,8 @@ from dataclasses import asdict
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.cluster_metadata.trash import TrashReason
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, RecentTraffic, WalLimits
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.config._linked import link_of
+from aquifer_core.config.linked import link_of
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, may_have_placeholders
 
 from aquifer_admin.cluster.lookup import partitions_of, topic_in

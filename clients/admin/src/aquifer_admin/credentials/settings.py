@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Final
 
-from aquifer_core.text._jaas import format_login_module
+from aquifer_core.text.jaas import format_login_module
 from aquifer_rpc.auth.identities import Role, token_digest
 
 ADMIN: Final = "admin"

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final, Literal
 
-from aquifer_core.config._linked import link_of
+from aquifer_core.config.linked import link_of
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
-from aquifer_core.journal._shards import BUSY_LOAD, SHARDING_COORDINATORS
 from aquifer_core.journal.generations import generation_of
+from aquifer_core.journal.shards import BUSY_LOAD, SHARDING_COORDINATORS
 from aquifer_core.journal.store import LEASE_S, ShardInfo, Shards
 from aquifer_core.text.amounts import as_duration
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
-from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
+from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PENDING
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode

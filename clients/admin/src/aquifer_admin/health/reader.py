@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final
 
-from aquifer_core.config._withholding import withheld_findings
+from aquifer_core.config.withholding import withheld_findings
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.health.findings import Finding, FindingCode, errors_first
 from aquifer_rpc.audit_evidence import default_findings

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from aquifer_core.health._roster import SILENT, STOPPED, Replica, replica_at
 from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_core.health.roster import SILENT, STOPPED, Replica, replica_at
 from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.convert.health import finding_from_pb, replica_from_pb
 from aquifer_rpc.process.addresses import resolved

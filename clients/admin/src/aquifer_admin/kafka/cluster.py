@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
-from aquifer_client._kafka.brokers import CLIENT_ID, Address, UnreachableError, address_text
+from aquifer_client.kafka.brokers import CLIENT_ID, Address, UnreachableError, address_text
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -36,7 +36,7 @@ from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 
 if TYPE_CHECKING:
-    from aquifer_client._kafka.wire import Connections
+    from aquifer_client.kafka.wire import Connections
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -386,7 +386,7 @@ async def connect(
     Raises:
         AquiferError: no broker answers, or one of another cluster does.
     """
-    from aquifer_client._kafka.wire import Connections  # noqa: PLC0415
+    from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
 
     options = session.options
     listeners, cluster_id = {"": list(settings.bootstrap)}, None

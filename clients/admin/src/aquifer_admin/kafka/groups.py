@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from aquifer_client._kafka.brokers import Address, UnsupportedError
+from aquifer_client.kafka.brokers import Address, UnsupportedError
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from confluent_kafka import KafkaError
 
@@ -364,7 +364,7 @@ def _undescribed(group_id: str, listed: Any) -> Group | AquiferError:
 
 
 def _group(kind: str, described: Any) -> Group:
-    from aquifer_client._kafka.assignments import assigned_partitions  # noqa: PLC0415
+    from aquifer_client.kafka.assignments import assigned_partitions  # noqa: PLC0415
 
     def held(member: Any) -> Iterable[PartitionKey]:
         if kind != "classic":

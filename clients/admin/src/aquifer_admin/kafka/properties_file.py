@@ -7,7 +7,7 @@ from typing import Final
 from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import iter_properties
-from aquifer_core.text._backslashes import drops_backslash, written_parts
+from aquifer_core.text.backslashes import drops_backslash, written_parts
 from aquifer_core.text.redaction import quotable
 
 from aquifer_admin.kafka.java_tuning import is_unknown

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from aquifer_client import kafka_security
-from aquifer_client._kafka.brokers import Address
-from aquifer_client._kafka.login import portable
+from aquifer_client.kafka.brokers import Address
+from aquifer_client.kafka.login import portable
 from aquifer_client.kafka_tls import stores
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.redaction import quotable

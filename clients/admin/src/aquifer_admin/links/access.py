@@ -5,8 +5,8 @@ import math
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
-from aquifer_core.cluster_metadata._links import acl_text, covers, fence_of, topic_of
 from aquifer_core.cluster_metadata.access import Acl, PatternType, ResourceType
+from aquifer_core.cluster_metadata.links import acl_text, covers, fence_of, topic_of
 from aquifer_core.cluster_metadata.quotas import DEFAULT, QuotaKey
 from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
 

@@ -5,9 +5,9 @@ from collections import deque
 from datetime import timedelta
 from typing import Any, Final, NamedTuple
 
-from aquifer_client._kafka.brokers import Address
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
+from aquifer_client.kafka.brokers import Address
 from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
 from confluent_kafka import KafkaError

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
-from aquifer_client._kafka.probes import hides_groups
-from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS, equivalent_configs
+from aquifer_client.kafka.probes import hides_groups
+from aquifer_core.cluster_metadata.links import STORAGE_CONFIGS, equivalent_configs
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_client._kafka.brokers import UnsupportedError
-from aquifer_core.cluster_metadata._links import (
+from aquifer_client.kafka.brokers import UnsupportedError
+from aquifer_core.cluster_metadata.links import (
     OTHER_WAY,
     PLAIN_PROPERTIES,
     LinkPatterns,

@@ -6,8 +6,8 @@ The link records a fence before it exists and until it is gone. Only that tells 
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from aquifer_core.cluster_metadata._links import fence_of
 from aquifer_core.cluster_metadata.access import WILDCARD, PatternType, ResourceType
+from aquifer_core.cluster_metadata.links import fence_of
 from aquifer_core.errors import (
     ErrorReason,
     InvalidRequestError,

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import ACCEPTABLE, Check, fence_of, unfence_command
+from aquifer_core.cluster_metadata.links import ACCEPTABLE, Check, fence_of, unfence_command
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,

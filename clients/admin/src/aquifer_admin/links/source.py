@@ -21,7 +21,7 @@ async def connect_source(
     Raises:
         PreconditionError: Its brokers have another cluster id than the one given.
     """
-    from aquifer_client._kafka.wire import Connections  # noqa: PLC0415
+    from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
 
     timeout_s = session.options.timeout_s
     connections = Connections(

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_client._kafka.brokers import address_text
-from aquifer_core.config._withholding import withheld_findings
+from aquifer_client.kafka.brokers import address_text
+from aquifer_core.config.withholding import withheld_findings
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.convert.health import finding_from_pb

@@ -73,7 +73,7 @@ async def read_local_starts(
 ) -> Offsets | None:
     """Where the leaders' local logs start, which librdkafka cannot ask. None if only librdkafka supports the properties."""
     # Imported on use: kio and aiokafka would slow down the start of every command.
-    from aquifer_client._kafka.wire import Connections  # noqa: PLC0415
+    from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
 
     try:
         security = Security({"security.protocol": "PLAINTEXT", **security_of(properties)}, None)

@@ -7,8 +7,8 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.capabilities.task_pauses import TaskPause
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo, TopicResult
-from aquifer_core.config._linked import link_of
 from aquifer_core.config.declared import declared_factor, operator_configs
+from aquifer_core.config.linked import link_of
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, diskless_mode
 from aquifer_core.metadata_manager import SegmentEvent
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment

@@ -8,8 +8,8 @@ from typing import Final
 
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import SegmentRun
-from aquifer_core._concurrency.fan_out import in_order
-from aquifer_core.cluster_metadata._trash import REBUILT
+from aquifer_core.cluster_metadata.trash import REBUILT
+from aquifer_core.concurrency.fan_out import in_order
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_rpc.rebuild.plan import DELETING, FINISHED, Action, PlannedSegment
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.errors import AquiferError, PreconditionError
-from aquifer_core.health._roster import SILENT, STOPPED, Replica, replica_at
+from aquifer_core.health.roster import SILENT, STOPPED, Replica, replica_at
 from aquifer_core.text.escaping import shell_arguments
 from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.convert.health import replica_from_pb

@@ -7,8 +7,8 @@ from typing import Any, Final, TypeVar
 
 from aquifer.metadata.v1 import trash_service_pb2 as topics_pb2
 from aquifer.storage.v1.segment_trash_service_pb2 import TrashedSegments
-from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.database_position import cluster_digest
+from aquifer_core.cluster_metadata.trash import TrashReason
 from aquifer_core.config.topic import diskless_mode
 from aquifer_core.errors import AquiferError, PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid

@@ -6,15 +6,15 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from aquifer.metadata.v1.trash_service_pb2 import Erasure, Restore, TrashRequest
-from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.database_position import cluster_digest
+from aquifer_core.cluster_metadata.trash import TrashReason
 from aquifer_core.errors import (
     InvalidRequestError,
     PreconditionError,
     RemoteResourceNotFoundError,
     UnavailableError,
 )
-from aquifer_core.runtime._patience import while_it_changes
+from aquifer_core.runtime.patience import while_it_changes
 from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.cluster.lookup import in_parallel

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from typing import Final
 
 import structlog
-from aquifer_core.health._roster import Replica
+from aquifer_core.health.roster import Replica
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig

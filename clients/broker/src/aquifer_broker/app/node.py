@@ -10,19 +10,19 @@ from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata import topology
-from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE, LINK_FEATURE
-from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.cluster_metadata.identity import USED_STORE_KEY
+from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE, LINK_FEATURE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
+from aquifer_core.cluster_metadata.trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
-from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE
+from aquifer_core.health.bounds import DECLARED_STARTS_FEATURE
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal._shards import SHARDS_FEATURE
 from aquifer_core.journal.logs import COORDINATED_FEATURE
+from aquifer_core.journal.shards import SHARDS_FEATURE
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.auth.audit import reporting_suppressed

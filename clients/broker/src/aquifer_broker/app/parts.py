@@ -164,7 +164,7 @@ def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> Coordinat
     @cache
     def connect() -> Journal:
         # Imported on use: a broker without remote storage rarely needs the clients.
-        from aquifer_client.journal._shard_clients import ShardClients  # noqa: PLC0415
+        from aquifer_client.journal.shard_clients import ShardClients  # noqa: PLC0415
         from aquifer_client.journal.store import GrpcJournalStore  # noqa: PLC0415
 
         clients = ShardClients(GrpcJournalStore(channel), client_settings(base.config.values))

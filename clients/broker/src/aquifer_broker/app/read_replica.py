@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from aquifer_client import RemoteRoleConfig
-from aquifer_core.config._withholding import withheld_findings
+from aquifer_core.config.withholding import withheld_findings
 from aquifer_core.errors import (
     AquiferError,
     InvalidConfigurationError,

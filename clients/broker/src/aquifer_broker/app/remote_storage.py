@@ -6,16 +6,16 @@ from dataclasses import dataclass
 from functools import partial
 
 from aquifer_client import RemoteRoleConfig
-from aquifer_client._tiered_ranges import TieredRanges
-from aquifer_client.journal._shard_clients import ShardClients
+from aquifer_client.journal.shard_clients import ShardClients
 from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_client.tiered_ranges import TieredRanges
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, find_metadata_topic
 from aquifer_core.cluster_metadata.wal import WalStore
 from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import UnavailableError
-from aquifer_core.journal._shards import MAX_SHARDS, name_in_shard
 from aquifer_core.journal.logs import wal_namespace
+from aquifer_core.journal.shards import MAX_SHARDS, name_in_shard
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 

@@ -8,7 +8,7 @@ from aquifer.metadata.v1 import conversion_service_pb2 as pb
 from aquifer.metadata.v1.conversion_service_pb2_grpc import ConversionServiceStub
 from aquifer.storage.v1.cluster_manifest_service_pb2 import PutHandOverRequest
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
-from aquifer_core.cluster_metadata._hand_over import HandOver
+from aquifer_core.cluster_metadata.hand_over import HandOver
 from aquifer_core.config.conversion import Conversion, Wait
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import StoredLog

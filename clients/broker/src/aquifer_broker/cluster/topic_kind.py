@@ -28,8 +28,8 @@ from aquifer_core.cluster_metadata.zones import (
 from aquifer_core.config.declared import declared_factor
 from aquifer_core.config.topic import diskless_mode, is_coordinated
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.logs import LogKey, log_key
+from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.leader_epoch import LeaderEpochEntry
 
 from aquifer_broker.cluster.view import ClusterView

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -12,6 +11,7 @@ from aquifer_core.cluster_metadata.topology import (
     PartitionInfo,
     TopicInfo,
 )
+from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_core.cluster_metadata.zones import serving
 from aquifer_core.ids import KafkaUuid
 

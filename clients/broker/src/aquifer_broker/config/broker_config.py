@@ -5,8 +5,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Final, Self, TypeVar
 
-from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
+from aquifer_core.cluster_metadata.links import CLIENT_SETTINGS
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.config.topic import DEFAULT_PROPERTIES

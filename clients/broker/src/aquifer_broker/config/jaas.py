@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from aquifer_core.text._jaas import parse_login_module
+from aquifer_core.text.jaas import parse_login_module
 
 TRUST_OPTIONS: Final = tuple(
     f"ssl.truststore.{part}" for part in ("location", "password", "type", "certificates")

@@ -8,7 +8,7 @@ from typing import Final
 from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import iter_properties
-from aquifer_core.text._backslashes import drops_backslash
+from aquifer_core.text.backslashes import drops_backslash
 from aquifer_core.text.redaction import HIDDEN, quotable
 from aquifer_rpc.process.config_providers import ConfigProviders, is_provider_key
 

@@ -6,10 +6,10 @@ from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.defaults import ClusterDefault, default_text, relies_on
-from aquifer_core.config._linked import is_being_copied
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.declared import INTERNAL_KEYS, unused_configs, with_diskless_default
 from aquifer_core.config.definitions import refusal
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,

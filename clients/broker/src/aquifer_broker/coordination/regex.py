@@ -4,7 +4,7 @@ import functools
 from typing import Any, Final
 
 from aquifer_core.bounds.coordination import REGEX_EXPANSIONS, REGEX_LENGTH, REGEX_PROGRAM
-from aquifer_core.text._patterns import compile_pattern
+from aquifer_core.text.patterns import compile_pattern
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.limits import GroupError, check

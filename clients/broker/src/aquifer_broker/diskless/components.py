@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final, Self
 
 import structlog
-from aquifer_client.journal._shard_clients import ShardClients
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_client.journal.shard_clients import ShardClients
 from aquifer_core.cluster_metadata.wal import WalFileId, WalReport, WalSection, WalStore
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager

@@ -8,9 +8,9 @@ import asyncio
 from collections.abc import Callable, Sequence
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
-from aquifer_core._concurrency.write_repeater import WriteRepeater
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
+from aquifer_core.concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.write_repeater import WriteRepeater
 from aquifer_rpc.telemetry import semconv
 
 from aquifer_broker.diskless import telemetry

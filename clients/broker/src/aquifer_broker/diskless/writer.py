@@ -10,9 +10,8 @@ from functools import partial
 from typing import Any, Final
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
-from aquifer_core._tuples import from_fields
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.batch_layout import Field
 from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, BatchHeader, RecordBatch
@@ -20,6 +19,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates, encode_placeholder
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.limits import WeightedSemaphore
+from aquifer_core.tuples import from_fields
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
 from kio.schema.errors import ErrorCode

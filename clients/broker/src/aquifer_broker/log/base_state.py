@@ -3,11 +3,11 @@
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core._tuples import from_fields
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache
 from aquifer_core.producers.state import ProducerState
+from aquifer_core.tuples import from_fields
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import FetchIsolation, LogOffsets

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final, Self
 
 import structlog
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.cluster_metadata.topology import UNKNOWN_DIRECTORY
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition

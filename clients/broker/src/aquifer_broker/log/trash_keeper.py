@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, TypeAlias
 
 import structlog
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop

@@ -13,7 +13,7 @@ from aquifer_core.bounds.requests import (
     REQUEST_FIELD_BYTES,
 )
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.formats._message_shape import (
+from aquifer_core.formats.message_shape import (
     ArrayTooLongError,
     TooManyElementsError,
     Walk,

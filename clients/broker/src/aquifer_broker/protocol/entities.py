@@ -12,7 +12,7 @@ import typing
 import uuid
 from typing import Any, Final
 
-from aquifer_core.formats._message_shape import without_none
+from aquifer_core.formats.message_shape import without_none
 from aquifer_core.ids import KafkaUuid
 from kio.index import load_response_schema
 from kio.schema.index import api_key_map, schema_name_map

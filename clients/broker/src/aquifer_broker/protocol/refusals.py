@@ -4,7 +4,7 @@ import functools
 import typing
 from typing import Any, Final
 
-from aquifer_core.formats._message_shape import without_none
+from aquifer_core.formats.message_shape import without_none
 from kio.index import load_response_schema
 from kio.schema.errors import ErrorCode
 

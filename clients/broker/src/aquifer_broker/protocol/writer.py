@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from aquifer_core.bounds.bound import Bound
-from aquifer_core.formats._message_shape import without_none
+from aquifer_core.formats.message_shape import without_none
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.protocol import entities

@@ -20,7 +20,7 @@ from aquifer_core.errors import (
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

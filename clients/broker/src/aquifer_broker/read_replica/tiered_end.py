@@ -7,7 +7,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.errors import AquiferError, CorruptIndexError, UnavailableError
-from aquifer_core.formats.log_dir._producer_rows import open_transactions
+from aquifer_core.formats.log_dir.producer_rows import open_transactions
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager

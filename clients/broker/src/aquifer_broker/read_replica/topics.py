@@ -8,7 +8,7 @@ import structlog
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
 from aquifer_core.cluster_metadata.read_replica import SourceTopic, SourceTopics
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.config._protection import is_news, protection_of
+from aquifer_core.config.protection import is_news, protection_of
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop

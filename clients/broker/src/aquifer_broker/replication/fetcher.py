@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final, Self
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.runtime.backoff import Backoff

@@ -8,12 +8,12 @@ from functools import partial
 from typing import Final, TypeVar
 
 import structlog
-from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.cluster_metadata.gaps import Gap, offsets_text
 from aquifer_core.cluster_metadata.read_replica import is_replica_topic
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
-from aquifer_core.config._linked import is_being_copied
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.config.conversion import is_sealed
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition

@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.bounds.coordination import SHARE_PARTITIONS, SHARE_SESSION_PARTITIONS
 from aquifer_core.cluster_metadata.groups import GroupStateStore
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.config.definitions import INT_MAX
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ports import Clock

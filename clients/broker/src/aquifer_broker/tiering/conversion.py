@@ -7,12 +7,12 @@ from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final, Self
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
-from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog
+from aquifer_core.cluster_metadata.hand_over import HandOver, SealedLog
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.config.conversion import Conversion, Phase, Wait, conversion_of
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import TimestampType
-from aquifer_core.formats.log_dir._producer_rows import with_timestamp
+from aquifer_core.formats.log_dir.producer_rows import with_timestamp
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import log_key

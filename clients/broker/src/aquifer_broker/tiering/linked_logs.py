@@ -8,9 +8,9 @@ from heapq import nsmallest
 from typing import Final, Self
 
 import structlog
-from aquifer_client._tiered_ranges import TieredRanges
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_client.tiered_ranges import TieredRanges
 from aquifer_core.cluster_metadata.read_replica import SourceRange
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, NotLeaderError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry

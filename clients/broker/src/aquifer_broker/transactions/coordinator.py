@@ -7,8 +7,6 @@ from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
 import structlog
-from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.bounds.coordination import TRANSACTIONAL_ID
 from aquifer_core.cluster_metadata.transactions import (
     PREPARED,
@@ -16,6 +14,8 @@ from aquifer_core.cluster_metadata.transactions import (
     Transaction,
     TransactionLog,
 )
+from aquifer_core.concurrency.fan_out import gather_all
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import TopicIdPartition

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity
-from aquifer_core.config._linked import is_being_copied
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from kio.schema.errors import ErrorCode
 

@@ -9,10 +9,9 @@ from typing import Final
 from aquifer.metadata.v1 import journal_service_pb2 as pb
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
 from aquifer_core.errors import InvalidRequestError, UnavailableError
-from aquifer_core.formats.log_dir._producer_rows import merge_snapshots
-from aquifer_core.journal._packed_checkpoint import pack_checkpoint
-from aquifer_core.journal._stubs import brief, stub_size
+from aquifer_core.formats.log_dir.producer_rows import merge_snapshots
 from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.packed_checkpoint import pack_checkpoint
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
 from aquifer_core.journal.store import (
     LEASE_S,
@@ -24,6 +23,7 @@ from aquifer_core.journal.store import (
     Shards,
     StoredLog,
 )
+from aquifer_core.journal.stubs import brief, stub_size
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.convert import journal as convert

@@ -18,10 +18,10 @@ import structlog
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
 from aquifer.metadata.v1.metadata_topic_service_pb2 import ActivateMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
-from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.concurrency.fan_out import gather_all
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import AquiferError, CorruptRecordError, UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches, validate_crc
 from aquifer_core.formats.batches.record_decompression import open_batch

@@ -16,8 +16,8 @@ from aiokafka.protocol.offset import OffsetRequest  # type: ignore[import-untype
 from aiokafka.protocol.produce import ProduceRequest  # type: ignore[import-untyped]
 from aquifer.metadata.v1.metadata_topic_service_pb2 import DescribeMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.client.calls import call_unary
@@ -26,7 +26,7 @@ from aquifer_rpc.telemetry import semconv
 from grpc.aio import Channel
 from opentelemetry import trace
 
-from aquifer_client._kafka.connection import ProbedConnection
+from aquifer_client.kafka.connection import ProbedConnection
 from aquifer_client.kafka_security import security_arguments
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.errors import not_ready

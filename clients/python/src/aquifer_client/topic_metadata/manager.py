@@ -9,11 +9,11 @@ from typing import Final, TypeVar
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
 from aquifer.metadata.v1.metadata_topic_service_pb2 import GetPartitionDeletionRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
-from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummary
 from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import (
     InvalidConfigurationError,
     InvalidRequestError,
@@ -39,8 +39,8 @@ from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.request_context import sampled_trace_id
 
-from aquifer_client._connected import Connection
-from aquifer_client._metadata import GrpcRemoteLogMetadataManager
+from aquifer_client.connected import Connection
+from aquifer_client.metadata import GrpcRemoteLogMetadataManager
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.partition_view import PartitionView, decode_segment

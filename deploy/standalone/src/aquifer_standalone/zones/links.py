@@ -7,7 +7,7 @@ from collections import Counter
 from contextlib import closing, suppress
 from typing import Final, Self
 
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 
 from aquifer_standalone.ports import LOOPBACK
 

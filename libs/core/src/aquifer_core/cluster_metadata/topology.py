@@ -14,9 +14,9 @@ from enum import Enum
 from operator import attrgetter
 from typing import Final, Self
 
-from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 

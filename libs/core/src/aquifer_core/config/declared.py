@@ -13,10 +13,10 @@ from typing import Final
 from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
-from aquifer_core.config._linked import LINKED, link_of
-from aquifer_core.config._protection import PROTECTED
 from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
 from aquifer_core.config.definitions import refusal
+from aquifer_core.config.linked import LINKED, link_of
+from aquifer_core.config.protection import PROTECTED
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,

@@ -8,12 +8,6 @@ broker property.
 from collections.abc import Mapping
 from typing import Any, Final
 
-from aquifer_core.config._kinds import (
-    non_negative_int,
-    non_negative_long,
-    positive_int,
-    positive_long,
-)
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.definitions import (
     INT_MAX,
@@ -26,6 +20,12 @@ from aquifer_core.config.definitions import (
     each_of,
     one_of,
     refusal,
+)
+from aquifer_core.config.kinds import (
+    non_negative_int,
+    non_negative_long,
+    positive_int,
+    positive_long,
 )
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.escaping import shortened

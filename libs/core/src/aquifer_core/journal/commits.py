@@ -6,10 +6,10 @@ from enum import IntEnum
 from itertools import starmap
 from typing import Final, NamedTuple
 
-from aquifer_core._tuples import from_fields
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.logs import KEY_BYTES, LogKey
 from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES
+from aquifer_core.tuples import from_fields
 
 _COMMIT: Final = struct.Struct(f">{KEY_BYTES}s{PLACEHOLDER_BYTES}s?40s??")
 _RESULT: Final = struct.Struct(">hqqq")

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from aquifer_core._tuples import from_fields
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import KEY_BYTES, LogKey
+from aquifer_core.tuples import from_fields
 
 # Packed, because there is one of each for almost every batch.
 _BOUNDS: Final = struct.Struct(">iqqi")

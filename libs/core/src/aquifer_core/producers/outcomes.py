@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.formats.log_dir._producer_rows import open_transactions
+from aquifer_core.formats.log_dir.producer_rows import open_transactions
 
 
 class OpenAtEnd(NamedTuple):

@@ -9,9 +9,8 @@ from aquifer_core.formats.batches.batch_layout import CONTROL_MASK, TRANSACTIONA
 from aquifer_core.formats.batches.control_records import ControlRecordType, EndTxnMarker
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.formats.log_dir._producer_rows import snapshot_of
+from aquifer_core.formats.log_dir.producer_rows import snapshot_of
 from aquifer_core.formats.log_dir.producer_snapshot import StoredProducer, encode_producers
-from aquifer_core.producers._table import ProducerTable
 from aquifer_core.producers.entry import BatchMetadata, ProducerEntry, is_next_sequence
 from aquifer_core.producers.errors import (
     InvalidProducerEpochError,
@@ -19,6 +18,7 @@ from aquifer_core.producers.errors import (
     OutOfOrderSequenceError,
     TransactionCoordinatorFencedError,
 )
+from aquifer_core.producers.table import ProducerTable
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 
 _SEQUENCES: Final = 2**31 - 1

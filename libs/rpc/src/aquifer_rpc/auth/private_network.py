@@ -3,8 +3,8 @@
 import os
 from typing import Final
 
-from aquifer_core._properties import refused
 from aquifer_core.config.definitions import refusal
+from aquifer_core.properties import refused
 
 PRIVATE_NETWORK: Final = "AQUIFER_PRIVATE_NETWORK"
 """The operator's statement that every host that can reach the process is trusted. It is the same variable for every program."""

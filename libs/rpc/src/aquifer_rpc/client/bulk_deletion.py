@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from aquifer.metadata.v1.remote_log_metadata_service_pb2 import RecordSegmentDeletionsRequest
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_rpc import convert

@@ -13,7 +13,7 @@ from typing import Final
 
 import grpc.aio
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 
 from aquifer_rpc.client.endpoints import Endpoint, Health
 from aquifer_rpc.client.peers import Peers

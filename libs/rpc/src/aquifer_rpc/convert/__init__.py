@@ -4,8 +4,8 @@ Every `x_from_pb` raises `InvalidRequestError` for a missing or malformed field,
 Kafka's enum numbers start at 0 and ours on the wire at 1, so enums shift by one.
 """
 
-from aquifer_rpc.convert._field import alike, required
-from aquifer_rpc.convert._metadata import (
+from aquifer_rpc.convert.field import alike, required
+from aquifer_rpc.convert.metadata import (
     partition_change_from_pb,
     partition_change_to_pb,
     partition_delete_from_pb,
@@ -20,7 +20,7 @@ from aquifer_rpc.convert._metadata import (
     segment_event_from_pb,
     segment_event_to_pb,
 )
-from aquifer_rpc.convert._partition import (
+from aquifer_rpc.convert.partition import (
     isolation_from_pb,
     isolation_to_pb,
     lineage_from_pb,
@@ -29,7 +29,7 @@ from aquifer_rpc.convert._partition import (
     tip_to_pb,
     uuid_from_pb,
 )
-from aquifer_rpc.convert._segment import (
+from aquifer_rpc.convert.segment import (
     index_type_from_pb,
     index_type_to_pb,
     partition_delete_state_from_pb,
@@ -45,7 +45,7 @@ from aquifer_rpc.convert._segment import (
     stored_segment_from_pb,
     stored_segment_to_pb,
 )
-from aquifer_rpc.convert._task_pauses import (
+from aquifer_rpc.convert.task_pauses import (
     pause_targets_from_pb,
     pause_targets_to_pb,
     task_pause_from_pb,

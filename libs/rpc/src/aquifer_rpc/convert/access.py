@@ -6,7 +6,7 @@ from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer_core.cluster_metadata.access import Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaKey
 
-from aquifer_rpc.convert._field import alike
+from aquifer_rpc.convert.field import alike
 
 
 def acl_to_pb(acl: Acl) -> pb.Acl:

@@ -5,7 +5,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log import local_log
 
-from aquifer_rpc.convert._partition import lineage_to_pb, tip_from_pb, tip_to_pb
+from aquifer_rpc.convert.partition import lineage_to_pb, tip_from_pb, tip_to_pb
 
 
 def log_query_to_pb(query: local_log.LogQuery) -> pb.DescribeLog:

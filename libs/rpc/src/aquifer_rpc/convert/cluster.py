@@ -5,7 +5,6 @@ from dataclasses import asdict
 from sys import intern
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets
 from aquifer_core.cluster_metadata.topology import (
@@ -28,12 +27,13 @@ from aquifer_core.cluster_metadata.topology import (
     TopicResult,
     TransactionState,
 )
+from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.escaping import shortened
 
 from aquifer_rpc.convert import uuid_from_pb
-from aquifer_rpc.convert._field import alike
+from aquifer_rpc.convert.field import alike
 from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
 
 _OPERATIONS = {

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from aquifer.common.v1 import health_pb2 as pb
 from aquifer.metadata.v1.roster_service_pb2 import ServiceReplica
 from aquifer_core.cluster_metadata.gaps import Gap
-from aquifer_core.health._roster import Callee, Replica
 from aquifer_core.health.findings import Finding, Severity
+from aquifer_core.health.roster import Callee, Replica
 
 
 def gap_to_pb(value: Gap) -> pb.Gap:

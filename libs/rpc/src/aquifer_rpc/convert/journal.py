@@ -22,7 +22,7 @@ from aquifer_core.journal.store import (
     StoredLog,
 )
 
-from aquifer_rpc.convert._field import alike
+from aquifer_rpc.convert.field import alike
 
 _SNAPSHOT_PART_BYTES: Final = 1 << 20
 

@@ -8,9 +8,9 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.partition_role import PartitionRole, RewriteConfig, TopicConfig
 
-from aquifer_rpc.convert._field import alike, required
-from aquifer_rpc.convert._partition import tip_from_pb, tip_to_pb
-from aquifer_rpc.convert._segment import segment_metadata_from_pb, segment_metadata_to_pb
+from aquifer_rpc.convert.field import alike, required
+from aquifer_rpc.convert.partition import tip_from_pb, tip_to_pb
+from aquifer_rpc.convert.segment import segment_metadata_from_pb, segment_metadata_to_pb
 
 
 def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:

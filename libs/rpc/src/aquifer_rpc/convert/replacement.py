@@ -3,9 +3,9 @@
 from aquifer.metadata.v1 import segment_replacement_service_pb2 as pb
 from aquifer_core.capabilities.segment_replacement import Replacement
 
-from aquifer_rpc.convert._field import required
-from aquifer_rpc.convert._partition import uuid_from_pb
-from aquifer_rpc.convert._segment import segment_metadata_from_pb, segment_metadata_to_pb
+from aquifer_rpc.convert.field import required
+from aquifer_rpc.convert.partition import uuid_from_pb
+from aquifer_rpc.convert.segment import segment_metadata_from_pb, segment_metadata_to_pb
 
 
 def replacement_to_pb(replacement: Replacement) -> pb.Replacement:

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from aquifer_core._properties import refused
 from aquifer_core.config.text import decode_edited_text
 from aquifer_core.formats.log_dir.properties import iter_properties
-from aquifer_core.text._backslashes import drops_backslash
+from aquifer_core.properties import refused
+from aquifer_core.text.backslashes import drops_backslash
 from aquifer_core.text.redaction import quotable
 
 _PROVIDERS: Final = "config.providers"

@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, TypeVar, get_args
 
-from aquifer_core._properties import refused
 from aquifer_core.config.text import find_quotes_or_comment
+from aquifer_core.properties import refused
 from pydantic import BaseModel, SecretStr, ValidationError
 from pydantic_settings import BaseSettings, EnvSettingsSource
 from pydantic_settings.exceptions import SettingsError

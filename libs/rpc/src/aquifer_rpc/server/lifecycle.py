@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.health._roster import NOT_SERVING, RUNNING, STOPPED
+from aquifer_core.health.roster import NOT_SERVING, RUNNING, STOPPED
 from grpc_health.v1 import health, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 

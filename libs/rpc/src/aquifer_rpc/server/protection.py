@@ -1,6 +1,6 @@
 """Checks that a gRPC server's security settings take effect, and that they protect every port beyond loopback."""
 
-from aquifer_core._properties import refused
+from aquifer_core.properties import refused
 
 from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.auth.private_network import require_private_network

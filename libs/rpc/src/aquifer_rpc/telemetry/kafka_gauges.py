@@ -8,9 +8,9 @@ from functools import partial
 from typing import Final
 
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
-from aquifer_core.health._roster import Replica
 from aquifer_core.health.audit import ranges_text
 from aquifer_core.health.findings import Finding
+from aquifer_core.health.roster import Replica
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation
 

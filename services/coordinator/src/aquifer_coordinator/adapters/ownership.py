@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Self
 import structlog
 from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, UnavailableError
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal._shards import FIRST_SHARD
+from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.journal.store import (
     LEASE_S,
     JournalStore,

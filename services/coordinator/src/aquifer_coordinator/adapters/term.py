@@ -7,7 +7,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import AquiferError, CorruptDataError, NotLeaderError
-from aquifer_core.journal._shards import name_in_shard
+from aquifer_core.journal.shards import name_in_shard
 from aquifer_core.journal.store import Lease, ShardInfo
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.telemetry import semconv

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from aquifer_core.journal._shards import BUSY_LOAD
+from aquifer_core.journal.shards import BUSY_LOAD
 from aquifer_core.journal.store import ShardInfo
 
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, Protocol
 
-from aquifer_core._concurrency.task_owner import TaskOwner
-from aquifer_core._concurrency.write_repeater import WriteRepeater
+from aquifer_core.concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.write_repeater import WriteRepeater
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.journal.rounds import Round
 from aquifer_core.journal.store import JournalMirror, JournalStore, Lease, MirrorObject

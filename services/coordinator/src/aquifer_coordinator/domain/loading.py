@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Final
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import CorruptIndexError, NotLeaderError
 from aquifer_core.journal.logs import NO_LOG, LogKey, log_name
 from aquifer_core.journal.store import JournalStore

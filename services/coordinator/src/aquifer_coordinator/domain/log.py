@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK, Field
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal._stubs import INVALID_SNAPSHOT, SMALL_SNAPSHOT_BYTES, stub_size
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of
 from aquifer_core.journal.following import encode_update
 from aquifer_core.journal.store import Chunk, StoredLog
+from aquifer_core.journal.stubs import INVALID_SNAPSHOT, SMALL_SNAPSHOT_BYTES, stub_size
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.producers.values import AppendedBatch
 

@@ -14,13 +14,13 @@ from aquifer_core.bounds.services import (
 )
 from aquifer_core.errors import AquiferError, CorruptDataError, NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.commits import Commit, EndRequest, Result
 from aquifer_core.journal.entries import Kind
 from aquifer_core.journal.following import Position, Update, decode_updates
 from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.logs import LogKey, log_name
 from aquifer_core.journal.placeholder import encoded_coordinates, parse_placeholder
+from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.journal.store import JournalMirror, JournalStore, Lease, ShardInfo
 from aquifer_core.ports import Clock
 

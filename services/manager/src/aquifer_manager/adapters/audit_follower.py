@@ -17,10 +17,10 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
 )
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
-from aquifer_core.config._withholding import withheld_findings
+from aquifer_core.config.withholding import withheld_findings
 from aquifer_core.errors import UnavailableError
-from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, KnownBounds
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets
+from aquifer_core.health.bounds import DECLARED_STARTS_FEATURE, KnownBounds
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock

@@ -14,7 +14,7 @@ from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.config.topic import UNCLEAN_ELECTION, is_true
 from aquifer_core.errors import AquiferError
-from aquifer_core.health._bounds import (
+from aquifer_core.health.bounds import (
     DECLARED_STARTS_FEATURE,
     Basis,
     KnownBounds,

@@ -2,7 +2,7 @@
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
-from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary

@@ -23,7 +23,7 @@ from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.health.findings import Finding, FindingCode, Severity
-from aquifer_core.journal._shards import FIRST_SHARD
+from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload

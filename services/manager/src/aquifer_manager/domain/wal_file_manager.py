@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 import structlog
-from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.cluster_metadata import wal
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,

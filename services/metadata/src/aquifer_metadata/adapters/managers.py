@@ -4,11 +4,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, NoReturn, cast, get_args
 
-from aquifer_core._properties import Properties, refused
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import SegmentEvent
+from aquifer_core.properties import Properties, refused
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.gaps import Gap
-from aquifer_core.health._bounds import KnownBounds
+from aquifer_core.health.bounds import KnownBounds
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 

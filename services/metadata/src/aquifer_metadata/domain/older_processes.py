@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from aquifer_core.cluster_metadata.identity import USER_AGENT
-from aquifer_core.journal._shards import SHARDS_USER_AGENT
+from aquifer_core.journal.shards import SHARDS_USER_AGENT
 
 _REPEATED_BY: Final = {
     "Heartbeat": "a broker",

@@ -4,8 +4,8 @@ from collections.abc import Mapping, Sequence
 
 from aquifer_core.bounds.stored import LIST_CHANGES
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
-from aquifer_core.config._linked import is_being_copied, link_of
 from aquifer_core.config.definitions import ConfigType
+from aquifer_core.config.linked import is_being_copied, link_of
 from aquifer_core.config.sizes import check_value_size
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError

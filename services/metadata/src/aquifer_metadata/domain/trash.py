@@ -6,8 +6,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core.cluster_metadata._trash import REBUILT, TRASH_ENABLE, TrashReason, TrashRules
 from aquifer_core.cluster_metadata.topology import TopicPartition
+from aquifer_core.cluster_metadata.trash import REBUILT, TRASH_ENABLE, TrashReason, TrashRules
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid

@@ -13,11 +13,11 @@ from aquifer_core.bounds.services import (
     SEGMENT_EPOCHS,
     check_topic_names,
 )
-from aquifer_core.cluster_metadata._hand_over import HandOver
+from aquifer_core.cluster_metadata.hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, split_manifest
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.journal._shards import MAX_SHARDS
 from aquifer_core.journal.rounds import Head
+from aquifer_core.journal.shards import MAX_SHARDS
 from aquifer_rpc.convert import alike, segment_metadata_from_pb, tip_from_pb, uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
 from aquifer_rpc.convert.journal import chunk_from_pb, log_from_pb

@@ -12,7 +12,7 @@ from aquifer_core.bounds.services import (
     JOURNAL_SHARDS,
 )
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
-from aquifer_core.journal._packed_checkpoint import CheckpointUnpacker
+from aquifer_core.journal.packed_checkpoint import CheckpointUnpacker
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
 from aquifer_core.journal.store import Checkpoint, JournalStore, ShardClaim
 from aquifer_rpc.convert import journal as convert

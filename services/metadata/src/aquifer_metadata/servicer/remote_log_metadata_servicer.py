@@ -9,15 +9,15 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     RemoteLogMetadataServiceServicer,
 )
-from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.bounds import services as bounds
-from aquifer_core.capabilities._bulk_deletion import BulkDeletion, DeletionStep
+from aquifer_core.capabilities.bulk_deletion import BulkDeletion, DeletionStep
 from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
 from aquifer_core.capabilities.partition_summary import PartitionSummaries
 from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.capabilities.segment_run import SegmentRuns
 from aquifer_core.capabilities.task_pauses import TaskPauses
 from aquifer_core.cluster_metadata.database_position import RECOVERY_HEADER
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager

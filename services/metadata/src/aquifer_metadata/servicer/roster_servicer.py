@@ -8,7 +8,7 @@ from aquifer.metadata.v1 import roster_service_pb2 as pb
 from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceServicer
 from aquifer_core.bounds.stored import PROCESS_REPORT
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.health._roster import NOT_SERVING, RUNNING, STOPPED
+from aquifer_core.health.roster import NOT_SERVING, RUNNING, STOPPED
 from aquifer_rpc.convert.health import finding_to_pb, replica_from_pb, replica_to_pb
 from aquifer_rpc.process.addresses import resolved
 from aquifer_rpc.telemetry.findings import FindingsGauge

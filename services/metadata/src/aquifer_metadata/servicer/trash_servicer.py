@@ -8,7 +8,7 @@ from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicRequest as Reservation
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceServicer
 from aquifer_core.bounds.services import DELETED_SEGMENTS
-from aquifer_core.cluster_metadata._trash import Disposal
+from aquifer_core.cluster_metadata.trash import Disposal
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock

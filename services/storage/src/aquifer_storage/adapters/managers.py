@@ -4,10 +4,10 @@ from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 
-from aquifer_core._properties import Properties
 from aquifer_core.cluster_metadata.store_binding import Safeguard
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ports import RemoteStorageManager
+from aquifer_core.properties import Properties
 from aquifer_core.segment import (
     CopyResult,
     IndexType,

@@ -15,13 +15,13 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecover
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
-from aquifer_core._concurrency.batcher import Batcher
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
-from aquifer_core.cluster_metadata._trash import Disposal
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
+from aquifer_core.cluster_metadata.trash import Disposal
 from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.concurrency.batcher import Batcher
 from aquifer_core.errors import ConcurrentUpdateError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.journal.logs import wal_namespace

@@ -1,7 +1,7 @@
 """Requests between brokers stay below what a broker accepts."""
 
 from aquifer_broker.diskless.leader_based.outbox import Outbox
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import UnavailableError
 from fixtures.polling import eventually
 

@@ -5,7 +5,7 @@ from dataclasses import asdict, replace
 from typing import Annotated
 
 import typer
-from aquifer_core.cluster_metadata._links import SKIPPABLE
+from aquifer_core.cluster_metadata.links import SKIPPABLE
 from aquifer_core.text.amounts import as_bytes, as_duration
 from aquifer_core.text.escaping import shortened
 from rich.console import RenderableType

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.cluster_metadata._links import ACCEPTABLE, UNPROVEN, named
+from aquifer_core.cluster_metadata.links import ACCEPTABLE, UNPROVEN, named
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError, PreconditionError
 
 from aquifer_admin.commands.link import shared

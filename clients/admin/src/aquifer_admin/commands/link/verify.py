@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.cluster_metadata._links import ACLS, GROUPS, QUOTAS, Check, LinkPatterns, named
+from aquifer_core.cluster_metadata.links import ACLS, GROUPS, QUOTAS, Check, LinkPatterns, named
 from aquifer_core.errors import AquiferError, PreconditionError, UnavailableError
 
 from aquifer_admin.commands.link import shared

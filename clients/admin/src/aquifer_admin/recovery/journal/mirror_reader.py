@@ -6,11 +6,11 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
-from aquifer_core.journal._shards import FIRST_SHARD, name_in_shard
 from aquifer_core.journal.entries import Bounds, Kind, decode_floor
 from aquifer_core.journal.generations import REBUILD_TERM, SEALING_TERM, generation_of, start_of
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.rounds import Round, decode_rounds
+from aquifer_core.journal.shards import FIRST_SHARD, name_in_shard
 from aquifer_core.journal.store import JournalMirror, JournalStore, MirrorObject
 
 from aquifer_admin.cluster.lookup import in_parallel

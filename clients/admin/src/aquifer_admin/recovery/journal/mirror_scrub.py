@@ -10,9 +10,9 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.rounds import decode_rounds
+from aquifer_core.journal.shards import name_in_shard
 from aquifer_core.journal.store import EpochUse, JournalMirror, JournalStore, MirrorObject
 
 from aquifer_admin.cluster.lookup import in_parallel

@@ -10,17 +10,17 @@ from functools import partial
 from itertools import chain, groupby, islice, takewhile
 from typing import Final
 
-from aquifer_core.cluster_metadata._hand_over import latest_logs
 from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
+from aquifer_core.cluster_metadata.hand_over import latest_logs
 from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, offset_of, split_entries
 from aquifer_core.journal.logs import LogKey, log_key, split_key, wal_namespace
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
+from aquifer_core.journal.shards import name_in_shard
 from aquifer_core.journal.store import JournalStore, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_rpc.convert.health import gap_from_pb

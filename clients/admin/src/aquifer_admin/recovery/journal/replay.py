@@ -14,7 +14,7 @@ from aquifer_core.formats.batches.record_batch import (
     patch_header,
     patch_max_timestamp_and_type,
 )
-from aquifer_core.formats.log_dir._producer_rows import with_timestamp
+from aquifer_core.formats.log_dir.producer_rows import with_timestamp
 from aquifer_core.journal.entries import Bounds, Kind, Marker, Notice, batch_of
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.producers.entry import ProducerEntry

@@ -3,8 +3,8 @@
 from collections import defaultdict
 from collections.abc import Mapping
 
-from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.logs import LogKey, split_key
+from aquifer_core.journal.shards import FIRST_SHARD
 
 from aquifer_admin.recovery.journal.mirror_reader import Generation
 

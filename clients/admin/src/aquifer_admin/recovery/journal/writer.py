@@ -6,12 +6,12 @@ from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer_core.cluster_metadata.gaps import Gap
-from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.entries import Kind, batch_of, encode_floor
 from aquifer_core.journal.generations import REBUILD_TERM, SEALING_TERM, start_of
 from aquifer_core.journal.logs import NO_LOG, LogKey, split_key
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.rounds import Head, Round
+from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.journal.store import Chunk, JournalMirror, MirrorObject, StoredLog
 from aquifer_rpc.convert.health import gap_to_pb
 from aquifer_rpc.convert.journal import chunk_to_pb, log_to_pb

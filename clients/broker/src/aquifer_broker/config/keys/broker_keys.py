@@ -2,15 +2,6 @@
 
 from typing import Final
 
-from aquifer_core.config._kinds import (
-    boolean,
-    non_negative_int,
-    non_negative_long,
-    optional_string,
-    positive_int,
-    positive_long,
-    string_list,
-)
 from aquifer_core.config.definitions import (
     INT_MAX,
     ConfigType,
@@ -19,6 +10,15 @@ from aquifer_core.config.definitions import (
     between,
     define,
     not_empty,
+)
+from aquifer_core.config.kinds import (
+    boolean,
+    non_negative_int,
+    non_negative_long,
+    optional_string,
+    positive_int,
+    positive_long,
+    string_list,
 )
 
 from aquifer_broker.config.keys.connection_keys import (

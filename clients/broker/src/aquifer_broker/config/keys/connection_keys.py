@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from aquifer_core.config._kinds import non_negative_int, positive_int, string
 from aquifer_core.config.definitions import INT_MAX, Definition, at_least, refusal
+from aquifer_core.config.kinds import non_negative_int, positive_int, string
 
 from aquifer_broker.protocol.listener.admission import ConnectionLimits
 

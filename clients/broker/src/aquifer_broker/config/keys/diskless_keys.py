@@ -4,8 +4,8 @@ from collections.abc import Container
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
-from aquifer_core.config._kinds import boolean, positive_long, string_list
 from aquifer_core.config.definitions import ConfigType, between, define
+from aquifer_core.config.kinds import boolean, positive_long, string_list
 
 PUTS_PER_SECOND: Final = "diskless.wal.puts.per.second"
 MAX_PUTS_PER_SECOND: Final = "diskless.wal.max.puts.per.second"

@@ -4,7 +4,6 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from aquifer_core.config._kinds import boolean, positive_int, string, string_list
 from aquifer_core.config.definitions import (
     INT_MAX,
     ConfigType,
@@ -17,6 +16,7 @@ from aquifer_core.config.definitions import (
     one_of,
     refusal,
 )
+from aquifer_core.config.kinds import boolean, positive_int, string, string_list
 
 # Group config -> default, lower limit, upper limit, description. Each has three broker keys.
 _BOUNDED: Final = {

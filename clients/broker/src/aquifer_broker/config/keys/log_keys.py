@@ -3,14 +3,6 @@
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.config._kinds import (
-    boolean,
-    non_negative_int,
-    non_negative_long,
-    positive_int,
-    positive_long,
-    string_list,
-)
 from aquifer_core.config.definitions import (
     LONG_MAX,
     ConfigType,
@@ -18,6 +10,14 @@ from aquifer_core.config.definitions import (
     at_least,
     define,
     not_empty,
+)
+from aquifer_core.config.kinds import (
+    boolean,
+    non_negative_int,
+    non_negative_long,
+    positive_int,
+    positive_long,
+    string_list,
 )
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 

@@ -2,7 +2,8 @@
 
 from typing import Final
 
-from aquifer_core.config._kinds import (
+from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
+from aquifer_core.config.kinds import (
     boolean,
     non_negative_int,
     optional_string,
@@ -10,7 +11,6 @@ from aquifer_core.config._kinds import (
     string,
     string_list,
 )
-from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
 
 OAUTHBEARER: Final = "OAUTHBEARER"
 JWKS_URL: Final = "sasl.oauthbearer.jwks.endpoint.url"

@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from aquifer_core.config._kinds import boolean, non_negative_int, positive_int, positive_long
 from aquifer_core.config.definitions import (
     INT_MAX,
     LONG_MAX,
@@ -11,6 +10,7 @@ from aquifer_core.config.definitions import (
     define,
     not_empty,
 )
+from aquifer_core.config.kinds import boolean, non_negative_int, positive_int, positive_long
 
 STORAGE_PREFIX: Final = "remote.log.storage."
 METADATA_PREFIX: Final = "remote.log.metadata."

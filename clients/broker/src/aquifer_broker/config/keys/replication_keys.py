@@ -2,14 +2,14 @@
 
 from typing import Final
 
-from aquifer_core.config._kinds import (
+from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, define, one_of
+from aquifer_core.config.kinds import (
     non_negative_long,
     optional_string,
     positive_int,
     positive_long,
     string,
 )
-from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, define, one_of
 
 RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 

@@ -4,7 +4,8 @@ import re
 from typing import Final
 
 from aquifer_core.cluster_metadata.access import SCRAM_HASHES
-from aquifer_core.config._kinds import (
+from aquifer_core.config.definitions import ConfigType, at_least, define, one_of
+from aquifer_core.config.kinds import (
     boolean,
     non_negative_int,
     non_negative_long,
@@ -13,7 +14,6 @@ from aquifer_core.config._kinds import (
     string,
     string_list,
 )
-from aquifer_core.config.definitions import ConfigType, at_least, define, one_of
 
 from aquifer_broker.config.keys.oauth_keys import HANDLER_KEY, OAUTH_DEFINITIONS, OAUTHBEARER
 from aquifer_broker.config.listeners import PROTOCOLS

@@ -2,14 +2,14 @@
 
 from typing import Final
 
-from aquifer_core.config._kinds import (
+from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
+from aquifer_core.config.kinds import (
     boolean,
     non_negative_int,
     optional_string,
     string,
     string_list,
 )
-from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
 
 SUITE_DEFINITIONS: Final = (
     string_list(

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aquifer_core.config._kinds import positive_int
+from aquifer_core.config.kinds import positive_int
 
 TRANSACTION_DEFINITIONS: Final = tuple(
     positive_int(name, default, doc)

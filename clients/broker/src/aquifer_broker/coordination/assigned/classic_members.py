@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from aquifer_core.bounds.coordination import CONVERTED_GROUP
-from aquifer_core.formats._message_shape import ArrayTooLongError, array_check
+from aquifer_core.formats.message_shape import ArrayTooLongError, array_check
 from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssignment
 from kio.schema.consumer_protocol_subscription.v0 import data as subscription_v0
 from kio.schema.consumer_protocol_subscription.v1 import data as subscription_v1

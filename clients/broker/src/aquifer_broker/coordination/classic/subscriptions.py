@@ -3,7 +3,7 @@
 import struct
 from collections.abc import Iterable
 
-from aquifer_core.formats._message_shape import ArrayTooLongError, array_check
+from aquifer_core.formats.message_shape import ArrayTooLongError, array_check
 from kio.schema.consumer_protocol_subscription.v0.data import ConsumerProtocolSubscription
 from kio.serial import entity_reader
 from kio.serial.errors import SerialError

@@ -10,15 +10,15 @@ from typing import Final
 
 import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
-from aquifer_core._concurrency.task_owner import TaskOwner
-from aquifer_core._tuples import from_fields
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK, Field
 from aquifer_core.formats.batches.record_batch import BatchHeader
 from aquifer_core.journal.commits import Code, Commit, Result
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.placeholder import Coordinates
+from aquifer_core.tuples import from_fields
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 from opentelemetry import trace

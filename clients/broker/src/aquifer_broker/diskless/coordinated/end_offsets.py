@@ -9,8 +9,8 @@ import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import AquiferError
-from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.logs import LogKey
+from aquifer_core.journal.shards import name_in_shard
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 logger = structlog.get_logger(__name__)

@@ -4,11 +4,11 @@ from itertools import dropwhile
 from math import inf
 from typing import Final
 
-from aquifer_core._tuples import from_fields
 from aquifer_core.errors import CorruptDataError, NotLeaderError
 from aquifer_core.journal.entries import Bounds, batch_of, offset_of, split_entries
 from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import log_key
+from aquifer_core.tuples import from_fields
 
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.replication.coordinated import CoordinatedPartition

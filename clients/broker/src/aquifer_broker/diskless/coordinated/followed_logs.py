@@ -10,13 +10,13 @@ from typing import Final
 
 import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import LogKey, log_key
+from aquifer_core.journal.shards import name_in_shard
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.process.supervised import SupervisedLoop
 

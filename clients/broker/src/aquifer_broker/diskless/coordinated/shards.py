@@ -8,8 +8,8 @@ from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
-from aquifer_client.journal._shard_clients import ShardClients
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_client.journal.shard_clients import ShardClients
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates
 from aquifer_rpc.process.supervised import SupervisedLoop

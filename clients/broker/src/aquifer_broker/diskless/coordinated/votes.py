@@ -6,10 +6,10 @@ from contextlib import suppress
 from typing import Final
 
 import structlog
-from aquifer_client.journal._shard_clients import ShardClients
+from aquifer_client.journal.shard_clients import ShardClients
 from aquifer_core.cluster_metadata.topology import MISSED_COORDINATOR
 from aquifer_core.errors import AquiferError
-from aquifer_core.journal._shards import MAX_SHARDS
+from aquifer_core.journal.shards import MAX_SHARDS
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.process.supervised import SupervisedLoop
 

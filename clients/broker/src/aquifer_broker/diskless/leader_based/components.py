@@ -6,8 +6,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 

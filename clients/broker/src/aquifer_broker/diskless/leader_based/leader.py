@@ -11,7 +11,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import (
     AquiferError,

@@ -5,7 +5,7 @@ from itertools import repeat
 from typing import Final
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import UnavailableError
 
 logger = structlog.get_logger(__name__)

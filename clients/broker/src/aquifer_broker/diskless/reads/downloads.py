@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalStore
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, CorruptDataError, CorruptRecordError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, check_crc, iter_headers

@@ -6,8 +6,8 @@ from functools import partial
 from typing import Final, NoReturn
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,

@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import Any
 
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
-from aquifer_core.config._protection import is_protected
-from aquifer_core.config._withholding import ALLOW_UNPROTECTED, Guard
+from aquifer_core.config.protection import is_protected
+from aquifer_core.config.withholding import ALLOW_UNPROTECTED, Guard
 
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.handlers.services import BrokerServices

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.config._linked import Linked, link_of
+from aquifer_core.config.linked import Linked, link_of
 from aquifer_core.errors import AquiferError, InvalidRequestError, StaleLeaderEpochError
 from aquifer_core.ids import shared_partition
 from aquifer_rpc.telemetry.sampling import current_rule

@@ -11,7 +11,7 @@ from aquifer_core.bounds.coordination import (
 )
 from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.cluster_metadata.transactions import NO_PRODUCER, ProducerIdentity
-from aquifer_core.config._linked import is_being_copied
+from aquifer_core.config.linked import is_being_copied
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.classic.values import MemberIdentity

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 import structlog
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.formats.log_dir._producer_rows import add_outcomes, open_transactions
+from aquifer_core.formats.log_dir.producer_rows import add_outcomes, open_transactions
 
 from aquifer_broker.log.base_state import BaseState
 

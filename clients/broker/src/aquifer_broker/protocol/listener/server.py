@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final, Self
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.bounds.connections import REQUEST_STALL
+from aquifer_core.concurrency.task_owner import TaskOwner
 
 from aquifer_broker.protocol.channel import Dispatch, KafkaChannel
 from aquifer_broker.protocol.client import MAX_PENDING_WEIGHT, Client

@@ -11,12 +11,12 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 import structlog
-from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

@@ -10,9 +10,9 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from aquifer_core._plan_reader import PlanReader
 from aquifer_core.capabilities.segment_run import bytes_left
 from aquifer_core.errors import InternalError, RemoteResourceNotFoundError
+from aquifer_core.plan_reader import PlanReader
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.lineage import batches_until, readable_until

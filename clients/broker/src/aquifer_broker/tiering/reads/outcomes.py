@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Final
 
-from aquifer_core._concurrency.loading_cache import LoadingCache
+from aquifer_core.concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import KafkaUuid

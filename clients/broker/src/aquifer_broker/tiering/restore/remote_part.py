@@ -16,7 +16,7 @@ from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_ep
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

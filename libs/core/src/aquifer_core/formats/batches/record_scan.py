@@ -3,7 +3,7 @@
 import itertools
 
 from aquifer_core.errors import CorruptRecordError
-from aquifer_core.formats.batches._record_runs import MIN_RUN, scan_run
+from aquifer_core.formats.batches.record_runs import MIN_RUN, scan_run
 from aquifer_core.formats.batches.varint import append_varint, read_varint, read_varlong
 from aquifer_core.formats.batches.work_meter import UNMETERED, WorkMeter
 

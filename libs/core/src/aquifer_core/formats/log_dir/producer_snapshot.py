@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from aquifer_core.formats.batches.checksum import Buffer
-from aquifer_core.formats.log_dir._producer_rows import (
+from aquifer_core.formats.log_dir.producer_rows import (
     ABORTED,
     COMMITTED,
     EARLIER_BATCH,

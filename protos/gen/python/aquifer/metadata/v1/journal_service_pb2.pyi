@@ -865,7 +865,7 @@ class PutCheckpointRequest(_message.Message):
     items: _builtins.int
     """Logs and chunks in all messages, so that an incomplete checkpoint is refused."""
     packed: _builtins.bytes
-    """The next piece of further logs and chunks, as in `aquifer_core.journal._packed_checkpoint`. Such a log may have only the producers that
+    """The next piece of further logs and chunks, as in `aquifer_core.journal.packed_checkpoint`. Such a log may have only the producers that
     changed. A service before 0.5.0 refuses the checkpoint as incomplete.
     """
     @_builtins.property

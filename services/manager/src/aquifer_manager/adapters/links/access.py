@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import ACLS, QUOTAS, named, part_of, topic_of
 from aquifer_core.cluster_metadata.access import Acl
+from aquifer_core.cluster_metadata.links import ACLS, QUOTAS, named, part_of, topic_of
 from aquifer_core.cluster_metadata.quotas import DEFAULT, QuotaKey
 from aquifer_core.errors import InvalidRequestError, PermissionDeniedError
 from aquifer_rpc.client.calls import call_unary

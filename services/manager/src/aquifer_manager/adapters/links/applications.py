@@ -5,8 +5,8 @@ from collections import defaultdict
 from collections.abc import Set
 from typing import Final
 
-from aquifer_client._kafka.probes import SAMPLE
-from aquifer_core.cluster_metadata._links import Check, named
+from aquifer_client.kafka.probes import SAMPLE
+from aquifer_core.cluster_metadata.links import Check, named
 from aquifer_core.errors import AquiferError, PermissionDeniedError
 
 from aquifer_manager.adapters.links.following import Topics

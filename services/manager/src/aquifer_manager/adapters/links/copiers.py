@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import structlog
-from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.fan_out import gather_all
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError
 
 from aquifer_manager.adapters.links.partition import PartitionCopy

@@ -6,9 +6,9 @@ from contextlib import suppress
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_client._kafka.probes import SAMPLE, is_denied, samples
-from aquifer_core.cluster_metadata._links import covers
+from aquifer_client.kafka.probes import SAMPLE, is_denied, samples
 from aquifer_core.cluster_metadata.access import Acl, ResourceType
+from aquifer_core.cluster_metadata.links import covers
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
 from aquifer_core.errors import PermissionDeniedError
 

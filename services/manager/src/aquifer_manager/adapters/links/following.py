@@ -7,9 +7,9 @@ from typing import Final
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.bounds.services import LINK_TOPICS
-from aquifer_core.cluster_metadata._links import OTHER_WAY, RESERVED_PREFIX, named
+from aquifer_core.cluster_metadata.links import OTHER_WAY, RESERVED_PREFIX, named
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
-from aquifer_core.config._protection import is_news
+from aquifer_core.config.protection import is_news
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.text.escaping import shortened

@@ -6,8 +6,8 @@ from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from aquifer_client._kafka.brokers import Address
-from aquifer_client._kafka.probes import is_denied
+from aquifer_client.kafka.brokers import Address
+from aquifer_client.kafka.probes import is_denied
 from aquifer_core.errors import UnavailableError
 from aquifer_core.text.escaping import shortened
 

@@ -6,10 +6,10 @@ from functools import partial
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_client._kafka.probes import hides_groups
-from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core.cluster_metadata._links import GROUPS, named
-from aquifer_core.runtime._streams import closing
+from aquifer_client.kafka.probes import hides_groups
+from aquifer_core.cluster_metadata.links import GROUPS, named
+from aquifer_core.concurrency.fan_out import gather_all
+from aquifer_core.runtime.streams import closing
 from aquifer_core.text.escaping import shortened
 from aquifer_rpc.client.calls import call_stream, call_unary
 

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
-from aquifer_client._kafka.brokers import Address
+from aquifer_client.kafka.brokers import Address
 from aquifer_core.text.escaping import shortened
 
 from aquifer_manager.adapters.links.source import Source, refusal
@@ -60,6 +60,6 @@ def _topics(group: Any, member: Any, request: str) -> set[str]:
         assigned = (topic.topic_name for topic in member.assignment.topic_partitions)
         return {*member.subscribed_topic_names, *assigned}
     # Imported on use: kio would slow down the start of every manager.
-    from aquifer_client._kafka.assignments import assigned_partitions  # noqa: PLC0415
+    from aquifer_client.kafka.assignments import assigned_partitions  # noqa: PLC0415
 
     return {topic for topic, _ in assigned_partitions(member.member_assignment)}

@@ -7,9 +7,9 @@ from typing import IO, Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
-from aquifer_client._tiered_ranges import TieredRanges
+from aquifer_client.tiered_ranges import TieredRanges
 from aquifer_core.bounds.services import SEGMENT_CHANGES
-from aquifer_core.cluster_metadata._links import LinkPatterns
+from aquifer_core.cluster_metadata.links import LinkPatterns
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, InvalidRequestError
 from aquifer_core.ids import TopicIdPartition

@@ -7,9 +7,9 @@ from typing import Final
 
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core.cluster_metadata._links import Check, named
 from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.cluster_metadata.links import Check, named
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.text.escaping import shortened
 from aquifer_rpc.client.calls import call_unary
 

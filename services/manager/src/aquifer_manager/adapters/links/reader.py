@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.lineage import batches_until
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.adapters.links.parts import LinkContext

@@ -12,7 +12,7 @@ import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.storage.v1.secret_service_pb2 import OpenSecretRequest
 from aquifer.storage.v1.secret_service_pb2_grpc import SecretServiceStub
-from aquifer_core.cluster_metadata._links import GROUPS, LinkPatterns, login_purpose, named
+from aquifer_core.cluster_metadata.links import GROUPS, LinkPatterns, login_purpose, named
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,

@@ -4,7 +4,7 @@ import asyncio
 
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

@@ -4,10 +4,10 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_client._kafka.probes import samples
-from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_client.kafka.probes import samples
 from aquifer_core.bounds.services import LINK_TOPICS
-from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS, GROUPS, named
+from aquifer_core.cluster_metadata.links import CLIENT_SETTINGS, GROUPS, named
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import PermissionDeniedError, UnavailableError
 from aquifer_rpc.client.calls import call_unary
 

@@ -8,12 +8,12 @@ from datetime import timedelta
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
-from aquifer_client._kafka.brokers import Address, UnreachableError, UnsupportedError, address_text
-from aquifer_client._kafka.login import check_portable
-from aquifer_client._kafka.probes import SAMPLE
+from aquifer_client.kafka.brokers import Address, UnreachableError, UnsupportedError, address_text
+from aquifer_client.kafka.login import check_portable
+from aquifer_client.kafka.probes import SAMPLE
 from aquifer_client.kafka_security import security_arguments
-from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core.cluster_metadata._links import OTHER_WAY
+from aquifer_core.cluster_metadata.links import OTHER_WAY
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import (
     AquiferError,
@@ -113,7 +113,7 @@ class Source:
         self, login: Login, bootstrap: Iterable[Address], cluster_id: str, timeout_s: float
     ) -> None:
         # Imported on use: kio would slow down the start of every manager.
-        from aquifer_client._kafka.wire import Connections  # noqa: PLC0415
+        from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
 
         self.brokers: dict[int, Address] = {}
         self._connections = Connections(

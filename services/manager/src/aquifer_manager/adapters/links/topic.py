@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import Check
+from aquifer_core.cluster_metadata.links import Check
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.text.escaping import shortened

@@ -12,7 +12,7 @@ from aquifer_core.leader_epoch import (
 )
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.local_log import LogDescription
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

@@ -5,9 +5,8 @@ from contextlib import asynccontextmanager
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
-from aquifer_core._concurrency.fan_out import together
-from aquifer_core._plan_reader import PlanReader
 from aquifer_core.capabilities.segment_run import SegmentRun
+from aquifer_core.concurrency.fan_out import together
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -16,11 +15,12 @@ from aquifer_core.errors import (
     QuotaExceededError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.plan_reader import PlanReader
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.lineage import readable_until
-from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.backoff import Backoff
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.backoff import RETRIABLE, pause_or_raise, retry_until

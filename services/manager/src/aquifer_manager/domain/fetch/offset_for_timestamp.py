@@ -13,8 +13,8 @@ from aquifer_core.formats.indexes.time_index import TimeIndex
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.remote_log.lineage import last_offset_in, lineage_entries
-from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.backoff import Backoff
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.backoff import retry_until

@@ -3,11 +3,11 @@
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Self
 
-from aquifer_core.cluster_metadata._links import Check, LinkPatterns, acl_text, named
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.cluster_metadata.links import Check, LinkPatterns, acl_text, named
 from aquifer_core.cluster_metadata.read_replica import SourceRange
-from aquifer_core.config._withholding import IS_PROTECTED, WITHHELD_REMEDY, withheld_text
+from aquifer_core.config.withholding import IS_PROTECTED, WITHHELD_REMEDY, withheld_text
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 
 _OF_A_KIND: Final = 10

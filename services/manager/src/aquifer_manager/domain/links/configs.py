@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
-from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS, equivalent_configs
+from aquifer_core.cluster_metadata.links import STORAGE_CONFIGS, equivalent_configs
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, TOPIC_DEFINITIONS, is_true
 from aquifer_core.remote_log.partition_role import TopicConfig

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS, LOWER_LIMITS
+from aquifer_core.cluster_metadata.links import CLIENT_SETTINGS, LOWER_LIMITS
 from aquifer_core.text.escaping import shortened
 
 TOKEN_KEY: Final = "delegation.token.secret.key"

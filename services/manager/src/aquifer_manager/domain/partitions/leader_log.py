@@ -14,7 +14,7 @@ from aquifer_core.leader_epoch import LeaderEpochCache, bound_highest_remote_off
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_core.remote_log.replacement import FAN_IN
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.assignment import Assignment

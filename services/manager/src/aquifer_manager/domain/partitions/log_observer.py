@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 import structlog
-from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock

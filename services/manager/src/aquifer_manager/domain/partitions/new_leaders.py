@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from typing import Final
 
-from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_manager.domain.partitions.assignment import Assignment

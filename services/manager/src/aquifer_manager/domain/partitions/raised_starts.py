@@ -5,7 +5,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import StaleLeaderEpochError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager

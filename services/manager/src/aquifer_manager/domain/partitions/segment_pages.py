@@ -7,7 +7,7 @@ from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 _PAGE: Final = 500

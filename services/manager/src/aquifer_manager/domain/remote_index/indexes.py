@@ -22,8 +22,8 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.lineage import valid_until
-from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.backoff import Backoff
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

@@ -12,7 +12,7 @@ from aquifer_core.capabilities.partition_summary import (
     PartitionSummary,
 )
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
-from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError, StaleLeaderEpochError
 from aquifer_core.ports import RetentionCandidate
 from aquifer_core.segment import RemoteLogSegmentMetadata

@@ -10,8 +10,8 @@ from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import structlog
-from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.bounds.services import DELETED_SEGMENTS
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -21,8 +21,8 @@ from aquifer_core.errors import (
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
 from aquifer_core.remote_log.segment_lifecycle import PARTITION_DELETED
-from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 

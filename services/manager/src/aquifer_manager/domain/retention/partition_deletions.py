@@ -14,7 +14,7 @@ import structlog
 from aquifer_core.errors import InvalidStateTransitionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemotePartitionDeleteMetadata
 from aquifer_core.state import RemotePartitionDeleteState
 

@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 
 import structlog
-from aquifer_core.capabilities._bulk_deletion import BulkDeletion, DeletionStep
-from aquifer_core.capabilities._partition_erasure import PartitionErasure
+from aquifer_core.capabilities.bulk_deletion import BulkDeletion, DeletionStep
+from aquifer_core.capabilities.partition_erasure import PartitionErasure
 from aquifer_core.errors import (
     AquiferError,
     InvalidStateTransitionError,

@@ -10,7 +10,7 @@ from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches,
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, decode_entries
 from aquifer_core.ports import Clock, RemoteStorageManager
 from aquifer_core.producers.outcomes import OpenAtEnd, open_at_end
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 from aquifer_core.text.escaping import shell_arguments
 

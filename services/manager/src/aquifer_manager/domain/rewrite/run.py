@@ -15,8 +15,8 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ports import Clock
 from aquifer_core.producers.outcomes import OpenAtEnd
 from aquifer_core.producers.state import ProducerState
-from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IndexType, SegmentRewrite
 
 from aquifer_manager.domain.partitions.registry import Registry

@@ -12,7 +12,7 @@ from aquifer_core.errors import (
 from aquifer_core.health.audit import ranges_text
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager, RetentionCandidate
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.escaping import shell_arguments

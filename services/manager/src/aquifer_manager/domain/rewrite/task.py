@@ -15,8 +15,8 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.runtime.streams import closing
 from aquifer_core.text.amounts import as_duration
 
 from aquifer_manager.domain.partitions.assignment import Assignment

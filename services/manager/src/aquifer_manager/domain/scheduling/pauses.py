@@ -15,8 +15,8 @@ from aquifer_core.capabilities.task_pauses import (
 from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteStorageUnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
-from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.gathered import RequestBatcher
+from aquifer_core.runtime.streams import closing
 
 from aquifer_manager.domain.backoff import RETRIABLE
 

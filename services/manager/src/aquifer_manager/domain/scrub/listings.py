@@ -7,7 +7,7 @@ import structlog
 from aquifer_core.errors import CorruptDataError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.partitions.segment_pages import segment_pages

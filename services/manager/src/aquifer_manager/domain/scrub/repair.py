@@ -13,7 +13,7 @@ from aquifer_core.errors import (
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

@@ -7,7 +7,7 @@ from functools import partial
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.replacement import has_outlived, outdated_segments
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import (
     IndexType,
     LogSegmentData,

@@ -9,8 +9,8 @@ from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNo
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.local_log import LogDescription
-from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 

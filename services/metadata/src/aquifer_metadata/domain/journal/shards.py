@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 from math import ceil
 from typing import Final
 
-from aquifer_core.journal._shards import BUSY_LOAD, MAX_SHARDS, SHARDING_COORDINATORS
+from aquifer_core.journal.shards import BUSY_LOAD, MAX_SHARDS, SHARDING_COORDINATORS
 
 _PARTITIONS_PER_SHARD: Final = 2_000
 """With one batch in each of a broker's four files a second, this many partitions about fill a core."""

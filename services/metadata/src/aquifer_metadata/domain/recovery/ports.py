@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
-from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.ids import KafkaUuid, TopicIdPartition

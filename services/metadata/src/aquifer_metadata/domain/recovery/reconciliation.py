@@ -8,9 +8,9 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP, EXPIRATION_PAUSED, LocalLog
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
-from aquifer_core.config._linked import LINKED
 from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
 from aquifer_core.config.declared import requested_configs
+from aquifer_core.config.linked import LINKED
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
@@ -19,7 +19,7 @@ from aquifer_core.config.topic import (
     is_true,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal._shards import FIRST_SHARD
+from aquifer_core.journal.shards import FIRST_SHARD
 
 from aquifer_metadata.domain.partitions import leadership
 from aquifer_metadata.domain.recovery.ports import LogReport

@@ -6,7 +6,7 @@ from math import inf
 from typing import Final, NamedTuple, Protocol
 
 from aquifer_core.bounds.stored import REPORTING_PROCESSES
-from aquifer_core.health._roster import SILENT, Replica
+from aquifer_core.health.roster import SILENT, Replica
 from aquifer_core.ports import Clock
 
 STORE_INTERVAL_S: Final = 5.0

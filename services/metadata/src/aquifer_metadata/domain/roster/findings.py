@@ -5,8 +5,8 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.health._roster import NOT_SERVING, SILENT, Callee, Replica, replica_at
 from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_core.health.roster import NOT_SERVING, SILENT, Callee, Replica, replica_at
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
 

@@ -8,7 +8,7 @@ from heapq import heappop, heappush
 from itertools import product
 from typing import Final
 
-from aquifer_core.health._roster import Replica
+from aquifer_core.health.roster import Replica
 
 from aquifer_metadata.domain.roster.attendance import Process
 

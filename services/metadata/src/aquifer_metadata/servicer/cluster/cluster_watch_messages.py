@@ -8,8 +8,8 @@ from dataclasses import asdict, dataclass, field
 from typing import Final, Generic, TypeVar
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
+from aquifer_core.concurrency.time_slices import TimeSlices
 from aquifer_rpc.convert.cluster import topic_to_pb
 
 from aquifer_metadata.domain.ports import ClusterWatch

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import named, unfence_command
+from aquifer_core.cluster_metadata.links import named, unfence_command
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments, shortened

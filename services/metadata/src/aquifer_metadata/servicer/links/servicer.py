@@ -7,8 +7,8 @@ from aquifer.common.v1.segment_pb2 import RemoteLogSegmentMetadataUpdate as Segm
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceServicer
 from aquifer_core.bounds.services import LINK_DEFINITION, LINK_TOPICS, SEGMENT_CHANGES
-from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES, SKIPPABLE, LinkPatterns, part_of
 from aquifer_core.cluster_metadata.access import Acl
+from aquifer_core.cluster_metadata.links import PLAIN_PROPERTIES, SKIPPABLE, LinkPatterns, part_of
 from aquifer_core.cluster_metadata.quotas import QuotaKey
 from aquifer_core.cluster_metadata.topology import topic_name_problem
 from aquifer_core.errors import InvalidRequestError

@@ -11,7 +11,7 @@ from typing import Final, Protocol, TypeVar
 from uuid import uuid4
 
 import structlog
-from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.checksum import Buffer
 

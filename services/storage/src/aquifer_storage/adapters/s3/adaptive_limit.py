@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
 from aquifer_rpc.telemetry import semconv

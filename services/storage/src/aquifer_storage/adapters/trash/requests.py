@@ -13,8 +13,8 @@ import structlog
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer_core import errors
-from aquifer_core._concurrency.fan_out import together
-from aquifer_core.runtime._patience import while_it_changes
+from aquifer_core.concurrency.fan_out import together
+from aquifer_core.runtime.patience import while_it_changes
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import if_unimplemented

@@ -11,12 +11,12 @@ from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import merged, without
+from aquifer_core.cluster_metadata.trash import TrashReason
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
-from aquifer_core.runtime._patience import while_it_changes
+from aquifer_core.runtime.patience import while_it_changes
 from aquifer_core.segment import StoredSegment
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_stream, call_unary

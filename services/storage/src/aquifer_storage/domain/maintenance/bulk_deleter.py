@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     AquiferError,
     InternalError,

@@ -4,7 +4,7 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from aquifer_core._concurrency.batcher import Batcher
+from aquifer_core.concurrency.batcher import Batcher
 from aquifer_core.ports import Clock
 
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore

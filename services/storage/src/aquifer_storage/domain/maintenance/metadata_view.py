@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator
 from typing import Protocol
 
-from aquifer_core.capabilities._bulk_deletion import BulkDeletion
-from aquifer_core.cluster_metadata._trash import Disposal
+from aquifer_core.capabilities.bulk_deletion import BulkDeletion
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
+from aquifer_core.cluster_metadata.trash import Disposal
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState

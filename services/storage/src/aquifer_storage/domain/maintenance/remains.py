@@ -9,7 +9,7 @@ from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
-from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.concurrency.fan_out import in_order
 from aquifer_core.errors import CorruptSegmentError, PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata

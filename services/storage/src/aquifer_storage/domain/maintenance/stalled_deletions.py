@@ -9,9 +9,9 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
-from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.bounds.services import DELETED_SEGMENTS
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock

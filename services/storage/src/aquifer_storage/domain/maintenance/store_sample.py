@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView

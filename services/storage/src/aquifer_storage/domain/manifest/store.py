@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Self
 
-from aquifer_core._concurrency.fan_out import in_order
-from aquifer_core._concurrency.loading_cache import LoadingCache
+from aquifer_core.concurrency.fan_out import in_order
+from aquifer_core.concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     CorruptSegmentError,

@@ -1,7 +1,7 @@
 """Loads and caches the chunk tables (remote log indexes) of segments."""
 
 import structlog
-from aquifer_core._concurrency.loading_cache import LoadingCache
+from aquifer_core.concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import CorruptDataError, CorruptSegmentError, RemoteResourceNotFoundError
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import RemoteLogSegmentId

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Final
 
-from aquifer_core._concurrency.loading_cache import LoadingCache
+from aquifer_core.concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.segment import RemoteLogSegmentMetadata
 

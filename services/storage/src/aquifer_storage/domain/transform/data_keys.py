@@ -3,7 +3,7 @@
 import secrets
 from typing import TypeVar
 
-from aquifer_core._concurrency.loading_cache import LoadingCache
+from aquifer_core.concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import RemoteLogSegmentMetadata

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final
 
-from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.concurrency.fan_out import in_order
 
 from aquifer_storage.domain.maintenance.key_usage import KeyReference
 from aquifer_storage.domain.maintenance.rewrapping import with_active_key

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TypeAlias
 
-from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.database_position import cluster_digest
+from aquifer_core.cluster_metadata.trash import Disposal
 from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError, UnavailableError
 from aquifer_core.ids import RemoteLogSegmentId
 from aquifer_core.ports import Clock

@@ -18,16 +18,16 @@ from aquifer_core.formats.indexes.transaction_index import (
     decode_entries,
     encode_entry,
 )
-from aquifer_core.formats.log_dir._producer_rows import add_outcomes
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import (
     format_leader_epochs,
     parse_leader_epochs,
 )
+from aquifer_core.formats.log_dir.producer_rows import add_outcomes
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.producers.outcomes import OpenAtEnd, open_at_end
 from aquifer_core.producers.state import ProducerState
-from aquifer_core.runtime._streams import closing
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IndexType, LogSegmentData, RemoteLogSegmentMetadata, StoredSegment
 
 from aquifer_storage.domain.remote_storage import RemoteStorage

@@ -10,7 +10,7 @@ from contextlib import aclosing
 from typing import Final
 
 import structlog
-from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.concurrency.fan_out import in_order
 from aquifer_core.errors import (
     AquiferError,
     CorruptSegmentError,

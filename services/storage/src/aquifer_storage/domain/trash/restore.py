@@ -11,15 +11,15 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from aquifer_core._concurrency.fan_out import in_order
-from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
+from aquifer_core.cluster_metadata.trash import TrashReason
+from aquifer_core.concurrency.fan_out import in_order
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.remote_log._epoch_starts import EpochStarts
-from aquifer_core.runtime._streams import grouped
+from aquifer_core.remote_log.epoch_starts import EpochStarts
+from aquifer_core.runtime.streams import grouped
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter

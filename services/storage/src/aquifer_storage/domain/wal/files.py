@@ -7,8 +7,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core._concurrency.loading_cache import LoadingCache
 from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFile
+from aquifer_core.concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,

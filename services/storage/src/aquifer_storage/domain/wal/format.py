@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from aquifer_core._tuples import from_fields
 from aquifer_core.errors import (
     CorruptDataError,
     ErrorReason,
@@ -17,6 +16,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.ids import KafkaUuid, TopicIdPartition, shared_partition
+from aquifer_core.tuples import from_fields
 
 from aquifer_storage.domain.transform.cipher import (
     TAG_BYTES,

@@ -11,9 +11,9 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
 import structlog
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     CorruptSegmentError,

@@ -9,7 +9,7 @@ from aquifer_core.bounds.bound import Bound
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
 from aquifer_core.cluster_metadata.topology import BrokerInfo
-from aquifer_core.config._withholding import Guard
+from aquifer_core.config.withholding import Guard
 from aquifer_core.errors import ErrorReason, InvalidConfigurationError, PreconditionError
 from sqlalchemy import (
     BigInteger,

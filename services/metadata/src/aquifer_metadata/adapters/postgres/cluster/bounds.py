@@ -8,7 +8,7 @@ import uuid
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
-from aquifer_core.health._bounds import (
+from aquifer_core.health.bounds import (
     DECLARED_STARTS_FEATURE,
     Basis,
     Divergence,

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from aquifer_core.bounds.stored import BROKERS
-from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
+from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     STATELESS_FEATURE,
     BrokerInfo,

@@ -13,7 +13,7 @@ from aquifer_core.cluster_metadata.topology import (
     PartitionInfo,
     TopicInfo,
 )
-from aquifer_core.config._linked import is_being_copied
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.topic import DISKLESS_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from aquifer_core.ids import KafkaUuid

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Final
 
-from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
-from aquifer_core.journal._shards import SHARDS_FEATURE
+from aquifer_core.cluster_metadata.trash import HIDDEN_TOPICS_FEATURE
+from aquifer_core.journal.shards import SHARDS_FEATURE
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

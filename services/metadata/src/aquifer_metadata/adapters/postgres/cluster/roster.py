@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from aquifer.metadata.v1.roster_service_pb2 import ServiceReplica
-from aquifer_core.health._roster import SILENT, STOPPED, Replica
+from aquifer_core.health.roster import SILENT, STOPPED, Replica
 from aquifer_rpc.convert.health import replica_from_pb, replica_to_pb
 from aquifer_rpc.telemetry import semconv
 from opentelemetry.metrics import Meter, get_meter

@@ -13,7 +13,7 @@ from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, is_replica_topic
-from aquifer_core.config._linked import LINKED
+from aquifer_core.config.linked import LINKED
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,

@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import (
@@ -19,8 +18,9 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicResult,
 )
-from aquifer_core.config._linked import is_being_copied, link_of
+from aquifer_core.cluster_metadata.trash import TRASH_ENABLE
 from aquifer_core.config.declared import configs_to_store, with_factor
+from aquifer_core.config.linked import is_being_copied, link_of
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import (
     AlreadyExistsError,

@@ -3,7 +3,7 @@
 import math
 from typing import Final
 
-from aquifer_core.cluster_metadata._trash import TrashRules
+from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_core.ports import Clock
 from sqlalchemy import text
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
+from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy import Row, select

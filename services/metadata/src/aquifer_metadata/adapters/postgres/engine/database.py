@@ -16,7 +16,7 @@ from math import inf
 from typing import Any, Final, TypeVar
 
 import structlog
-from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,

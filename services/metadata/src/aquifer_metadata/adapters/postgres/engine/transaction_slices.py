@@ -3,7 +3,7 @@
 import time
 from typing import Final
 
-from aquifer_core._concurrency.time_slices import TimeSlices
+from aquifer_core.concurrency.time_slices import TimeSlices
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from aquifer_core.config._linked import LINKED
 from aquifer_core.config.definitions import refusal
+from aquifer_core.config.linked import LINKED
 from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.journal.store import LEASE_S
 from sqlalchemy import text

@@ -4,9 +4,9 @@ import uuid
 from collections.abc import Sequence
 from typing import Final
 
-from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.rounds import Head
+from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import func, select, text
 from sqlalchemy.dialects.postgresql import insert

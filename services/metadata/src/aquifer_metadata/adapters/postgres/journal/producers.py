@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.log_dir._producer_rows import join_snapshots
-from aquifer_core.journal._stubs import (
+from aquifer_core.formats.log_dir.producer_rows import join_snapshots
+from aquifer_core.journal.stubs import (
     INVALID_SNAPSHOT,
     SMALL_SNAPSHOT_BYTES,
     STUB_BYTES,

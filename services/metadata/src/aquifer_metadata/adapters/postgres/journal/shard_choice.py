@@ -7,7 +7,7 @@ from typing import Final, Self
 
 from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.journal._shards import FIRST_SHARD, SHARDS_FEATURE
+from aquifer_core.journal.shards import FIRST_SHARD, SHARDS_FEATURE
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

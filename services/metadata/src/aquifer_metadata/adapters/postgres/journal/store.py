@@ -17,11 +17,11 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.logs import LogKey, log_key, split_key
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
+from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.journal.store import (
     LEASE_S,
     Checkpoint,

@@ -4,8 +4,8 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import fence_of, topic_of
 from aquifer_core.cluster_metadata.access import Acl
+from aquifer_core.cluster_metadata.links import fence_of, topic_of
 from aquifer_core.cluster_metadata.quotas import QuotaKey
 from aquifer_rpc.convert.access import acl_from_pb, acl_to_pb, quota_key_from_pb, quota_to_pb
 from sqlalchemy import select

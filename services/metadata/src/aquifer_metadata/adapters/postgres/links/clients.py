@@ -8,7 +8,7 @@ from urllib.parse import quote
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.access import Operation, PatternType, Permission, ResourceType
 from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX, StoredGroup
-from aquifer_core.config._linked import LINKED
+from aquifer_core.config.linked import LINKED
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import ARRAY, bindparam, select, text, tuple_
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import LINK_FEATURE, unfence_command
+from aquifer_core.cluster_metadata.links import LINK_FEATURE, unfence_command
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerInfo
-from aquifer_core.config._linked import LINKED
+from aquifer_core.config.linked import LINKED
 from aquifer_core.errors import ErrorReason, InvalidConfigurationError, PreconditionError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.state import RemoteLogSegmentState

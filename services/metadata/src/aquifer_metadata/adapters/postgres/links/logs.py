@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.read_replica import SourceRange
-from aquifer_core.config._linked import LINKED, link_of
-from aquifer_core.config._protection import PROTECTED, is_protected, protection_of
+from aquifer_core.config.linked import LINKED, link_of
+from aquifer_core.config.protection import PROTECTED, is_protected, protection_of
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate

@@ -4,10 +4,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import ACLS, ENFORCED_ACLS_FEATURE
-from aquifer_core.config._linked import LINKED
-from aquifer_core.config._protection import PROTECTED
-from aquifer_core.config._withholding import Guard
+from aquifer_core.cluster_metadata.links import ACLS, ENFORCED_ACLS_FEATURE
+from aquifer_core.config.linked import LINKED
+from aquifer_core.config.protection import PROTECTED
+from aquifer_core.config.withholding import Guard
 from aquifer_core.errors import PreconditionError
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -4,8 +4,8 @@ from typing import Any, Final, NamedTuple
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.config._linked import LINKED, Linked, link_of
-from aquifer_core.config._protection import PROTECTED
+from aquifer_core.config.linked import LINKED, Linked, link_of
+from aquifer_core.config.protection import PROTECTED
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 from google.protobuf import json_format

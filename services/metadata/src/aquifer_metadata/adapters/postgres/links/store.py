@@ -7,10 +7,10 @@ from typing import Final, TypeVar
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.bounds.services import LINK_TOPICS, LINKS
-from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE, UNPROVEN
 from aquifer_core.cluster_metadata.access import Acl
+from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE, UNPROVEN
 from aquifer_core.cluster_metadata.quotas import QuotaKey
-from aquifer_core.config._withholding import Guard, withholding_brokers
+from aquifer_core.config.withholding import Guard, withholding_brokers
 from aquifer_core.errors import (
     AlreadyExistsError,
     ConcurrentUpdateError,

@@ -6,9 +6,9 @@ from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, PartitionInfo, TopicInfo
-from aquifer_core.config._linked import LINKED, Linked, link_of
-from aquifer_core.config._protection import protection_of, with_protection
 from aquifer_core.config.declared import configs_to_store, with_factor, with_implied_mode
+from aquifer_core.config.linked import LINKED, Linked, link_of
+from aquifer_core.config.protection import protection_of, with_protection
 from aquifer_core.errors import AlreadyExistsError, AquiferError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.escaping import shell_arguments

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.config._protection import PROTECTED, is_news, protection_of
+from aquifer_core.config.protection import PROTECTED, is_news, protection_of
 from sqlalchemy import func, update
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction

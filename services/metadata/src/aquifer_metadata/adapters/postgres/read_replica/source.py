@@ -3,17 +3,17 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
-from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.access import ResourceType
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.read_replica import (
     SourceChanges,
     SourceRange,
     SourceTopic,
     SourceTopics,
 )
-from aquifer_core.config._linked import LINKED
-from aquifer_core.config._protection import PROTECTED
+from aquifer_core.config.linked import LINKED
+from aquifer_core.config.protection import PROTECTED
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.errors import InvalidConfigurationError, UnavailableError
 from aquifer_core.ids import KafkaUuid

@@ -7,7 +7,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, EpochFloor, SourceTopic
 from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
-from aquifer_core.config._protection import with_protection
+from aquifer_core.config.protection import with_protection
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import delete, func, select, text, update

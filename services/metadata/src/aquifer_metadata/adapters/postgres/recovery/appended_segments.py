@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Final
 
-from aquifer_core.cluster_metadata._trash import REBUILT
+from aquifer_core.cluster_metadata.trash import REBUILT
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import MAX_CUSTOM_METADATA_BYTES, RemoteLogSegmentMetadata

@@ -6,7 +6,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.config._linked import is_being_copied
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from operator import attrgetter
 
-from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog, latest_logs
+from aquifer_core.cluster_metadata.hand_over import HandOver, SealedLog, latest_logs
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.ids import TopicIdPartition
 

@@ -8,13 +8,13 @@ from operator import attrgetter
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.gaps import Gap
-from aquifer_core.config._linked import is_being_copied
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.topic import is_compacted_remotely, is_coordinated
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
-from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.logs import LogKey, split_key
 from aquifer_core.journal.rounds import Head
+from aquifer_core.journal.shards import FIRST_SHARD
 from sqlalchemy import Table, delete, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -17,8 +17,8 @@ from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
-from aquifer_core.health._bounds import Basis
-from aquifer_core.journal._shards import MAX_SHARDS
+from aquifer_core.health.bounds import Basis
+from aquifer_core.journal.shards import MAX_SHARDS
 from pydantic import BaseModel, Field, ValidationError
 from sqlalchemy import Executable, Table, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Final
 
-from aquifer_core.cluster_metadata._hand_over import SealedLog
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.hand_over import SealedLog
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicState
 from aquifer_core.cluster_metadata.recovery import (
     AWAITED_JOURNAL,

@@ -13,7 +13,7 @@ from aquifer_core.errors import (
     InvalidConfigurationError,
     PreconditionError,
 )
-from aquifer_core.journal._shards import FIRST_SHARD
+from aquifer_core.journal.shards import FIRST_SHARD
 from sqlalchemy import delete, exists, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection

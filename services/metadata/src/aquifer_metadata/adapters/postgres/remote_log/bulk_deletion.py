@@ -8,7 +8,7 @@ import uuid
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.errors import InvalidStateTransitionError, PreconditionError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log import segment_lifecycle as lifecycle

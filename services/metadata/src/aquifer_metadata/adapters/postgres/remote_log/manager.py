@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 
 from aquifer_core import ports
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.capabilities.segment_replacement import Replacement

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.remote_log import segment_lifecycle as lifecycle
 from aquifer_core.remote_log.replacement import REPLACED, REPLACED_BROKER_ID, outdated_segments

@@ -4,9 +4,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from aquifer_core._concurrency.keyed_locks import KeyedLocks
-from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.capabilities.log_start import moves_log_start
+from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import ErrorReason, InvalidStateTransitionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock

@@ -11,8 +11,8 @@ from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicResponse a
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewTopic
-from aquifer_core.config._protection import PROTECTED, is_protected
 from aquifer_core.config.declared import configs_to_store
+from aquifer_core.config.protection import PROTECTED, is_protected
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.errors import (
     AlreadyExistsError,

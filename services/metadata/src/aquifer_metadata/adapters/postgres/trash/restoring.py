@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NO_LEADER, NewTopic, PartitionInfo, TopicInfo
-from aquifer_core.config._linked import is_being_copied
 from aquifer_core.config.conversion import CONVERSION
 from aquifer_core.config.declared import configs_to_store
 from aquifer_core.config.definitions import refusal
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import structlog
 from aquifer.metadata.v1 import trash_service_pb2 as pb
-from aquifer_core.cluster_metadata._trash import Disposal
+from aquifer_core.cluster_metadata.trash import Disposal
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition

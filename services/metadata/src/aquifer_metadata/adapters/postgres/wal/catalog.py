@@ -14,7 +14,7 @@ from aquifer_core.cluster_metadata.wal import (
     validated_floor,
 )
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.health._bounds import Move
+from aquifer_core.health.bounds import Move
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import Row, text

@@ -4,8 +4,8 @@ import uuid
 from collections import defaultdict
 from typing import Any, Final
 
-from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
+from aquifer_core.concurrency.time_slices import TimeSlices
 from sqlalchemy import Row, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 

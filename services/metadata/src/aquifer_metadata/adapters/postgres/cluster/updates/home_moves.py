@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo
-from aquifer_core.config._linked import LINKED
+from aquifer_core.config.linked import LINKED
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

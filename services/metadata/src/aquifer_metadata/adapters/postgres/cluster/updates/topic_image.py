@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
+from aquifer_core.concurrency.time_slices import TimeSlices
 from sqlalchemy import TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 

@@ -1,0 +1,70 @@
+"""Logins that one machine hands to another. They name no file, so the receiver cannot be made to send one of its own."""
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from aquifer_core.text.jaas import format_login_module, parse_login_module
+
+from aquifer_client.kafka_oauth.login import ENDPOINT
+from aquifer_client.kafka_security import is_ignored
+from aquifer_client.kafka_tls import stores
+from aquifer_client.kafka_tls.properties import invalid
+
+_JAAS: Final = "sasl.jaas.config"
+
+
+def portable(properties: Mapping[str, str]) -> dict[str, str]:
+    """Returns valid security properties, under Java's names, with the content of their trust store and key store.
+
+    Raises:
+        InvalidConfigurationError: They need another file.
+    """
+    rest = _with_stores({key: value for key, value in properties.items() if not is_ignored(key)})
+    if ENDPOINT in rest and rest.get(_JAAS, "").strip():
+        # Java takes the stores for the identity provider from the login module.
+        module = parse_login_module(rest[_JAAS], lenient=True)
+        if any(key.endswith(".location") for key, _ in module.options):
+            rest[_JAAS] = format_login_module(
+                module.name or "OAuth", _with_stores(dict(module.options))
+            )
+    check_portable(rest)
+    return rest
+
+
+def check_portable(properties: Mapping[str, str]) -> None:
+    """Raises `InvalidConfigurationError` if security properties name a file."""
+    jaas = properties.get(_JAAS, "")
+    try:
+        options = dict(parse_login_module(jaas, lenient=True).options) if jaas.strip() else {}
+        has_token_file = urlsplit(properties.get(ENDPOINT, "")).scheme == "file"
+    except ValueError:
+        raise invalid(f"sasl.jaas.config or {ENDPOINT}", "is not valid; correct it") from None
+    if has_token_file:
+        raise invalid(ENDPOINT, "names a file, which a link cannot use; use a client secret")
+    for key in (*properties, *options):
+        if key.endswith(".location"):
+            raise invalid(key, "names a file, which a link cannot use; give its content as PEM")
+
+
+def _with_stores(rest: dict[str, str]) -> dict[str, str]:
+    from aquifer_client.kafka_tls.conversion import certificates_in_text  # noqa: PLC0415
+
+    trust, identity = stores.Trust.take(rest), stores.Identity.take(rest)
+    if os.path.isdir(trust.location):
+        raise invalid(stores.TRUSTSTORE, "is a folder, which a link cannot store; name one file")
+    trusted = trust.location and certificates_in_text(stores.TRUSTSTORE, _text(trust.location))
+    key_pem = identity.key_pem or _text(identity.key_file)
+    inlined = {
+        stores.CERTIFICATES: trust.pem or trusted,
+        stores.CHAIN: identity.chain_pem or _text(identity.chain_file),
+        stores.KEY: key_pem,
+        "ssl.key.password": key_pem and identity.password,
+    }
+    return rest | {key: value for key, value in inlined.items() if value}
+
+
+def _text(location: str) -> str:
+    return location and Path(location).read_text("latin-1")

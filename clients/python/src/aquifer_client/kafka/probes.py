@@ -1,0 +1,55 @@
+"""Finds out what a cluster hides from a user. Kafka's listings omit that silently, but a request by name is refused."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.access import CLUSTER_NAME, ResourceType
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.text.patterns import alternatives
+
+SAMPLE: Final = "aquifer-link-probe"
+"""Completes the start of a pattern to a name that no ACL has."""
+
+_MAX_NAMES: Final = 1_000
+_ANY: Final = 1
+
+
+async def hides_groups(ask: Callable[..., Awaitable[Any]], pattern: str) -> bool:
+    """Whether ListGroups may omit groups that match a pattern. It omits none for a user who may describe the cluster.
+
+    `ask` sends a request to any broker.
+    """
+    groups = [{"group_id": name, "topics": ()} for name in samples(pattern or ".*")]
+    response = await ask("offset_fetch", groups=groups, require_stable=False)
+    if not any(map(is_denied, response.groups)):
+        return False
+    # Second, because Kafka logs this refusal as an error.
+    with suppress(InvalidRequestError):  # The cluster has no such request, and so no ACLs.
+        response = await ask(
+            "describe_acls",
+            resource_type_filter=ResourceType.CLUSTER.value,
+            resource_name_filter=CLUSTER_NAME,
+            pattern_type_filter=_ANY,
+            principal_filter=f"User:{SAMPLE}",
+            host_filter=None,
+            operation=_ANY,
+            permission_type=_ANY,
+        )
+        return bool(response.error_code.name == "cluster_authorization_failed")
+    return False
+
+
+def is_denied(group: Any) -> bool:
+    """Whether a group of an OffsetFetch response is one that the user may not describe."""
+    return bool(group.error_code.name == "group_authorization_failed")
+
+
+def samples(pattern: str) -> dict[str, bool]:
+    """Returns a name for each alternative of a pattern, and whether the pattern has that name itself."""
+    parts = list(alternatives(pattern))[:_MAX_NAMES]
+    return {
+        part.start if part.is_name else part.start + SAMPLE: part.is_name
+        for part in parts
+        if part.start or not part.is_name
+    }

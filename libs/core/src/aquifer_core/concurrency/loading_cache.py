@@ -1,0 +1,100 @@
+"""Bounded LRU cache with single-flight loading."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Generic, TypeVar
+
+from cachetools import LRUCache
+
+from aquifer_core.concurrency.task_owner import TaskOwner
+from aquifer_core.errors import RemoteStorageUnavailableError
+
+_Key = TypeVar("_Key", bound=Hashable)
+_Value = TypeVar("_Value")
+
+
+def _one(value: object) -> int:
+    return 1
+
+
+class LoadingCache(Generic[_Key, _Value]):
+    """An LRU cache bounded by total weight.
+
+    A load continues if its caller is cancelled. A failure reaches all waiters and is not cached.
+    """
+
+    def __init__(self, capacity: int, weigh: Callable[[_Value], int] = _one) -> None:
+        capacity = max(capacity, 1)
+        # A value heavier than the capacity is kept alone.
+        self._values: LRUCache[_Key, _Value] = LRUCache(
+            capacity, lambda value: min(weigh(value), capacity)
+        )
+        self._loads: dict[_Key, asyncio.Future[_Value]] = {}
+        self._tasks = TaskOwner()
+
+    async def get(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> _Value:
+        """Return the value of a key, loading it on a miss.
+
+        Raises:
+            Exception: the load failed.
+        """
+        if key in self._values:
+            return self._values[key]
+        return await asyncio.shield(self._loading(key, load))
+
+    def __contains__(self, key: _Key) -> bool:
+        return key in self._values or key in self._loads
+
+    def peek(self, key: _Key) -> _Value | None:
+        """Return a value only if it is loaded."""
+        return self._values.get(key)
+
+    def prefetch(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> None:
+        """Start loading a missing value. A failure reaches only callers that wait in `get`."""
+        if key not in self._values:
+            self._loading(key, load)
+
+    def _loading(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> asyncio.Future[_Value]:
+        future = self._loads.get(key)
+        if future is None:
+            future = asyncio.get_running_loop().create_future()
+            self._loads[key] = future
+            closing = RemoteStorageUnavailableError("the service is shutting down")
+            self._tasks.start(
+                self._load(key, future, load), lambda: self._fail(key, future, closing)
+            )
+        return future
+
+    def put(self, key: _Key, value: _Value) -> None:
+        """Cache a value without loading it."""
+        self._values[key] = value
+
+    def forget(self, key: _Key) -> None:
+        """Drop a value; a load in progress is not kept either."""
+        self._loads.pop(key, None)
+        self._values.pop(key, None)
+
+    async def close(self) -> None:
+        """End the loads in progress."""
+        await self._tasks.cancel()
+
+    async def _load(
+        self, key: _Key, future: asyncio.Future[_Value], load: Callable[[], Awaitable[_Value]]
+    ) -> None:
+        try:
+            value = await load()
+        except Exception as error:  # passed to all waiters
+            self._fail(key, future, error)
+        else:
+            if self._loads.get(key) is future:
+                del self._loads[key]
+                self._values[key] = value
+            future.set_result(value)
+
+    def _fail(self, key: _Key, future: asyncio.Future[_Value], error: Exception) -> None:
+        if self._loads.get(key) is future:
+            del self._loads[key]
+        if future.done():
+            return
+        future.set_exception(error)
+        future.exception()  # mark as retrieved, in case there are no waiters

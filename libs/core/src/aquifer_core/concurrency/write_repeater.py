@@ -1,0 +1,82 @@
+"""Repeats a stalled write of an object under its second name.
+
+A store may make a second request for the same name wait for the stalled one, as MinIO does.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from statistics import median
+from typing import Final, Generic, TypeVar
+
+from aquifer_core.concurrency.task_owner import TaskOwner
+from aquifer_core.errors import AquiferError
+
+_Name = TypeVar("_Name")
+
+# The storage service's own repeat of a WAL file, which leaves no second object, has normally ended by then.
+_MIN_DELAY_S: Final = 1.0
+_DELAY_MEDIANS: Final = 4
+_SAMPLES: Final = 16
+_MAX_TOKENS: Final = 5.0
+_TOKENS_PER_OBJECT: Final = 0.04
+
+
+class WriteRepeater(Generic[_Name]):
+    """Runs the writes of one writer as tasks of `tasks`.
+
+    Each object earns a share of a token and a repeat costs one, so a store that is slow as a whole gets little extra load.
+    """
+
+    def __init__(self, tasks: TaskOwner) -> None:
+        self._tasks = tasks
+        self._now_s = asyncio.get_running_loop().time
+        self._durations_s: deque[float] = deque(maxlen=_SAMPLES)
+        self._tokens = _MAX_TOKENS
+
+    async def run(
+        self,
+        write: Callable[[_Name], Awaitable[None]],
+        name: _Name,
+        second_name: _Name,
+        running: list[asyncio.Task[_Name | Exception]],
+    ) -> _Name:
+        """Stores an object, and returns the name that was stored first.
+
+        Args:
+            write: Stores the object under a name, within a deadline.
+            name: The name to try first.
+            second_name: The name for a repeat.
+            running: An empty list, which is left with the slower attempt.
+
+        Raises:
+            AquiferError: The last attempt failed. Both names may or may not exist.
+            TimeoutError: The last attempt timed out, with the same consequence.
+        """
+        self._tokens = min(self._tokens + _TOKENS_PER_OBJECT, _MAX_TOKENS)
+        delay_s = max(_MIN_DELAY_S, _DELAY_MEDIANS * median(self._durations_s or [0]))
+        running.append(self._tasks.start(self._attempt(write, name)))
+        ended, _ = await asyncio.wait(running, timeout=delay_s)
+        if not ended and self._tokens >= 1:
+            self._tokens -= 1
+            running.append(self._tasks.start(self._attempt(write, second_name)))
+        while True:
+            if not ended:
+                await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+            first = next(attempt for attempt in running if attempt.done())
+            running.remove(first)
+            if not isinstance(result := first.result(), Exception):
+                return result
+            if not running:
+                raise result
+
+    async def _attempt(
+        self, write: Callable[[_Name], Awaitable[None]], name: _Name
+    ) -> _Name | Exception:
+        started_s = self._now_s()
+        try:
+            await write(name)
+        except (AquiferError, TimeoutError) as error:
+            return error
+        self._durations_s.append(self._now_s() - started_s)
+        return name

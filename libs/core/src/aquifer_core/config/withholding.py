@@ -1,0 +1,74 @@
+"""What brokers do with the topics that ACLs protect at their source."""
+
+from collections.abc import Collection, Iterable, Mapping
+from enum import StrEnum
+from typing import Final, Protocol
+
+from aquifer_core.cluster_metadata.links import named
+from aquifer_core.config.protection import protection_of
+from aquifer_core.health.findings import Finding, FindingCode
+
+ALLOW_UNPROTECTED: Final = "aquifer.allow.unprotected.copies"
+"""The broker setting with which an operator accepts that everyone reads such topics."""
+IS_PROTECTED: Final = "which their source protects with ACLs"
+WITHHELD_REMEDY: Final = f"set authorizer.class.name on those brokers, or accept that every client reads the records with {ALLOW_UNPROTECTED}=true there"
+
+
+class Guard(StrEnum):
+    """To whom a broker serves a protected topic. Brokers after release 0.7.0 register one of these as a feature."""
+
+    NOBODY = "protected-withheld"
+    """It has no authorizer."""
+    ACLS = "protected-by-acls"
+    """To super users and to those whom an ACL allows, whatever `allow.everyone.if.no.acl.found` says."""
+    ACCEPTED = "protected-as-others"
+    """To the same clients as any other topic."""
+
+
+class _Broker(Protocol):
+    @property
+    def broker_id(self) -> int: ...
+    @property
+    def alive(self) -> bool: ...
+    @property
+    def features(self) -> Collection[str]: ...
+
+
+class _Topic(Protocol):
+    @property
+    def name(self) -> str: ...
+    @property
+    def configs(self) -> Mapping[str, str]: ...
+
+
+def withholding_brokers(brokers: Iterable[_Broker]) -> list[int]:
+    """The ids of the live brokers that serve no protected topic."""
+    return sorted(one.broker_id for one in brokers if one.alive and Guard.NOBODY in one.features)
+
+
+def withheld_text(broker_ids: Collection[int], topics: Collection[str], why: str) -> str:
+    """Says which brokers withhold which topics. `why` is a clause about the topics."""
+    what = (
+        f"brokers {list(broker_ids)} have no authorizer, and serve no record of these topics, {why}"
+    )
+    return "".join(named(what, topics))
+
+
+def withheld_findings(brokers: Iterable[_Broker], topics: Iterable[_Topic]) -> list[Finding]:
+    """Returns the findings for records that brokers withhold."""
+    if not (broker_ids := withholding_brokers(brokers)):
+        return []
+    names: dict[bool | None, list[str]] = {}
+    for topic in topics:
+        names.setdefault(protection_of(topic.configs), []).append(topic.name)
+    ask = "upgrade the link's manager or the replica's source, and let the source's brokers run; otherwise "
+    return [
+        FindingCode.RECORDS_WITHHELD.found(
+            subject, withheld_text(broker_ids, names[state], why), first + WITHHELD_REMEDY
+        )
+        for state, subject, why, first in (
+            (True, "protected topics", IS_PROTECTED, ""),
+            (None, "unchecked topics", "whose source has not said whether it has ACLs", ask),
+        )
+        if state in names
+    ]
