@@ -8,7 +8,6 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc import convert
-from aquifer_rpc.convert import alike
 
 
 class ConfigResource(IntEnum):
@@ -112,13 +111,17 @@ class TopicResult:
 
 def broker_from_pb(message: pb.Broker) -> Broker:
     """Converts a broker's registration."""
-    return alike(
-        Broker,
-        message,
+    return Broker(
+        broker_id=message.broker_id,
+        incarnation=message.incarnation,
+        broker_epoch=message.broker_epoch,
         endpoints=tuple(
             Endpoint(listener=endpoint.listener, host=endpoint.host, port=endpoint.port)
             for endpoint in message.endpoints
         ),
+        rack=message.rack,
+        broker_log_address=message.broker_log_address,
+        alive=message.alive,
     )
 
 

@@ -7,7 +7,6 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
-from aquifer_rpc.convert import alike
 
 
 class TaskType(IntEnum):
@@ -123,12 +122,24 @@ class FoundOffset:
 def partition_state_from_pb(message: pb.PartitionState) -> PartitionState:
     """Converts what a manager knows of a partition."""
     highest = message.highest_remote_offset
-    return alike(
-        PartitionState,
-        message,
+    return PartitionState(
         topic_id_partition=convert.tip_from_pb(message.topic_id_partition),
+        leader_broker_id=message.leader_broker_id,
+        leader_epoch=message.leader_epoch,
+        leader=message.leader,
+        paused=message.paused,
         tasks=tuple(map(_task_from_pb, message.tasks)),
+        log_start_offset=message.log_start_offset,
+        local_log_start_offset=message.local_log_start_offset,
         highest_remote_offset=None if highest < 0 else highest,
+        last_stable_offset=message.last_stable_offset,
+        log_end_offset=message.log_end_offset,
+        copy_lag_bytes=message.copy_lag_bytes,
+        copy_lag_segments=message.copy_lag_segments,
+        copy_lag_ms=message.copy_lag_ms,
+        copied_segments=message.copied_segments,
+        copied_bytes=message.copied_bytes,
+        deleted_segments=message.deleted_segments,
     )
 
 
@@ -163,9 +174,13 @@ def plan_from_pb(message: pb.FetchPlan) -> RemoteFetchPlan:
 
 
 def _task_from_pb(message: pb.TaskState) -> TaskState:
-    return alike(
-        TaskState,
-        message,
+    return TaskState(
         type=TaskType(message.type) if message.type in _KNOWN_TYPES else TaskType.UNKNOWN,
+        running=message.running,
+        next_run_in_ms=message.next_run_in_ms,
         since_success_ms=None if message.since_success_ms < 0 else message.since_success_ms,
+        consecutive_failures=message.consecutive_failures,
+        last_error_reason=message.last_error_reason,
+        last_error=message.last_error,
+        runs=message.runs,
     )

@@ -7,7 +7,6 @@ from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
-from aquifer_rpc.convert import alike
 
 
 def summaries_request(
@@ -36,13 +35,17 @@ def summaries_from_pb(
 
 
 def _from_pb(summary: pb.PartitionSummary) -> PartitionSummary:
-    return alike(
-        PartitionSummary,
-        summary,
-        earliest_log_offset=(
-            summary.earliest_log_offset if summary.HasField("earliest_log_offset") else None
-        ),
+    return PartitionSummary(
+        version=summary.version,
+        earliest_log_offset=summary.earliest_log_offset
+        if summary.HasField("earliest_log_offset")
+        else None,
+        segments=summary.segments,
+        unfinished_segments=summary.unfinished_segments,
+        oldest_timestamp_ms=summary.oldest_timestamp_ms,
+        highest_end_offset=summary.highest_end_offset,
         highest_offsets={
             highest.leader_epoch: highest.offset for highest in summary.highest_offsets
         },
+        generation=summary.generation,
     )

@@ -10,7 +10,14 @@ from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaSt
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.convert import access as convert
+from aquifer_rpc.convert.access import (
+    acl_from_pb,
+    acl_to_pb,
+    credential_from_pb,
+    credential_to_pb,
+    quota_key_from_pb,
+    quota_to_pb,
+)
 from aquifer_rpc.errors import if_unimplemented
 
 _DEADLINE_S: Final = 20.0
@@ -32,8 +39,8 @@ class GrpcAccessStore:
             async for part in call_stream(
                 self._stub.SyncAccessControl, request, deadline_s=_DEADLINE_S
             ):
-                acls += map(convert.acl_from_pb, part.acls)
-                credentials += map(convert.credential_from_pb, part.credentials)
+                acls += map(acl_from_pb, part.acls)
+                credentials += map(credential_from_pb, part.credentials)
         if part is None:
             return None
         return AccessState(
@@ -42,9 +49,9 @@ class GrpcAccessStore:
 
     async def alter(self, change: AccessChange) -> None:
         request = pb.AlterAccessControlRequest(
-            added_acls=map(convert.acl_to_pb, change.added_acls),
-            removed_acls=map(convert.acl_to_pb, change.removed_acls),
-            added_credentials=map(convert.credential_to_pb, change.added_credentials),
+            added_acls=map(acl_to_pb, change.added_acls),
+            removed_acls=map(acl_to_pb, change.removed_acls),
+            added_credentials=map(credential_to_pb, change.added_credentials),
             removed_credentials=[
                 pb.ScramCredential(name=name, mechanism=mechanism)
                 for name, mechanism in change.removed_credentials
@@ -63,14 +70,13 @@ class GrpcAccessStore:
                 self._stub.SyncClientQuotas, request, deadline_s=_DEADLINE_S
             ):
                 quotas |= {
-                    convert.quota_key_from_pb(quota): quota.bytes_per_second
-                    for quota in part.quotas
+                    quota_key_from_pb(quota): quota.bytes_per_second for quota in part.quotas
                 }
         return None if part is None else QuotaState(version=part.version, quotas=quotas)
 
     async def alter_quotas(self, changes: QuotaChanges) -> None:
         request = pb.AlterClientQuotasRequest(
-            changes=[convert.quota_to_pb(*change) for change in changes.items()]
+            changes=[quota_to_pb(*change) for change in changes.items()]
         )
         ACCESS_CHANGE.check(request.ByteSize())
         remedy = "the metadata service cannot store client quotas; upgrade it first"

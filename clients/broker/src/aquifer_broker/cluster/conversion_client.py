@@ -14,7 +14,6 @@ from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import StoredLog
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary, call_upload
-from aquifer_rpc.convert import alike
 from aquifer_rpc.convert.journal import logs_to_pb
 
 _DEADLINE_S: Final = 10.0
@@ -71,4 +70,12 @@ class HandOverClient:
 
 
 def _to_pb(progress: Progress) -> pb.ConversionReport:
-    return alike(pb.ConversionReport, progress, conversion=str(progress.conversion))
+    return pb.ConversionReport(
+        key=progress.key,
+        conversion=str(progress.conversion),
+        leader_epoch=progress.leader_epoch,
+        waits_for=progress.waits_for,
+        tiered_offset=progress.tiered_offset,
+        target_offset=progress.target_offset,
+        has_whole_log=progress.has_whole_log,
+    )

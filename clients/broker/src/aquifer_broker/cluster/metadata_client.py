@@ -14,7 +14,20 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.cluster_parts import decoded_update, watch_request, whole_changes
-from aquifer_rpc.convert import cluster as convert
+from aquifer_rpc.convert.cluster import (
+    broker_to_pb,
+    config_change_to_pb,
+    coordination_to_pb,
+    due_offsets_from_pb,
+    group_offset_from_pb,
+    group_offset_to_pb,
+    isr_change_to_pb,
+    new_partitions_to_pb,
+    new_topic_to_pb,
+    partition_result_from_pb,
+    replica_report_to_pb,
+    topic_result_from_pb,
+)
 from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets, read_pages
 from aquifer_rpc.transaction_client import GrpcTransactionLog
@@ -70,7 +83,7 @@ class GrpcClusterMetadata:
     async def register_broker(self, broker: topology.BrokerInfo) -> topology.Lease:
         defaults = broker.topic_defaults
         request = pb.RegisterBrokerRequest(
-            broker=convert.broker_to_pb(broker),
+            broker=broker_to_pb(broker),
             topic_defaults=None if defaults is None else pb.BrokerConfigs(configs=defaults),
         )
         # It changes every partition of the broker.
@@ -115,7 +128,7 @@ class GrpcClusterMetadata:
         self, topics: Sequence[topology.NewTopic], *, validate_only: bool = False
     ) -> list[topology.TopicResult]:
         request = pb.CreateTopicsRequest(
-            topics=map(convert.new_topic_to_pb, topics), validate_only=validate_only
+            topics=map(new_topic_to_pb, topics), validate_only=validate_only
         )
         return await self._change_topics(self._stub.CreateTopics, request)
 
@@ -129,7 +142,7 @@ class GrpcClusterMetadata:
         self, topics: Sequence[topology.NewPartitions], *, validate_only: bool = False
     ) -> list[topology.TopicResult]:
         request = pb.CreatePartitionsRequest(
-            topics=map(convert.new_partitions_to_pb, topics), validate_only=validate_only
+            topics=map(new_partitions_to_pb, topics), validate_only=validate_only
         )
         return await self._change_topics(self._stub.CreatePartitions, request)
 
@@ -144,7 +157,7 @@ class GrpcClusterMetadata:
         request = pb.AlterConfigsRequest(
             resource_type=_RESOURCES[resource],
             resource_name=name,
-            changes=map(convert.config_change_to_pb, changes),
+            changes=map(config_change_to_pb, changes),
             validate_only=validate_only,
         )
         await call_unary(self._stub.AlterConfigs, request, deadline_s=self._deadline_s)
@@ -152,11 +165,11 @@ class GrpcClusterMetadata:
     async def change_isrs(
         self, changes: Sequence[topology.IsrChange]
     ) -> list[topology.PartitionResult]:
-        request = pb.AlterPartitionsRequest(changes=map(convert.isr_change_to_pb, changes))
+        request = pb.AlterPartitionsRequest(changes=map(isr_change_to_pb, changes))
         response = await call_unary(
             self._stub.AlterPartitions, request, deadline_s=_LEADERSHIP_DEADLINE_S
         )
-        return [convert.partition_result_from_pb(result) for result in response.results]
+        return [partition_result_from_pb(result) for result in response.results]
 
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[topology.ReplicaReport]
@@ -164,7 +177,7 @@ class GrpcClusterMetadata:
         request = pb.ReportReplicasRequest(
             broker_id=broker_id,
             broker_epoch=broker_epoch,
-            reports=map(convert.replica_report_to_pb, reports),
+            reports=map(replica_report_to_pb, reports),
         )
         await call_unary(self._stub.ReportReplicas, request, deadline_s=_LEADERSHIP_DEADLINE_S)
 
@@ -175,7 +188,7 @@ class GrpcClusterMetadata:
             partitions=_partitions(partitions), unclean=unclean, per_partition=True
         )
         response = await call_unary(self._stub.ElectLeaders, request, deadline_s=self._deadline_s)
-        return [convert.partition_result_from_pb(result) for result in response.results]
+        return [partition_result_from_pb(result) for result in response.results]
 
     async def reassign(
         self, targets: Mapping[tuple[str, int], tuple[int, ...]]
@@ -190,7 +203,7 @@ class GrpcClusterMetadata:
         response = await call_unary(
             self._stub.ReassignPartitions, request, deadline_s=self._deadline_s
         )
-        return [convert.partition_result_from_pb(result) for result in response.results]
+        return [partition_result_from_pb(result) for result in response.results]
 
     async def summarize_lag(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
@@ -212,8 +225,8 @@ class GrpcClusterMetadata:
     ) -> None:
         request = pb.CommitOffsetsRequest(
             group_id=group_id,
-            offsets=map(convert.group_offset_to_pb, offsets),
-            coordinator=convert.coordination_to_pb(coordination),
+            offsets=map(group_offset_to_pb, offsets),
+            coordinator=coordination_to_pb(coordination),
         )
         await call_unary(
             self._stub.CommitOffsets,
@@ -226,7 +239,7 @@ class GrpcClusterMetadata:
     ) -> list[topology.GroupOffset]:
         named = _partitions(partitions)
         found = await read_offsets(self._stub, group_id, named, _OFFSETS_DEADLINE_S)
-        return [convert.group_offset_from_pb(offset) for offset in found]
+        return [group_offset_from_pb(offset) for offset in found]
 
     async def has_offsets(self, group_id: str) -> bool:
         request = pb.FetchOffsetsRequest(group_id=group_id, page_size=1)
@@ -243,7 +256,7 @@ class GrpcClusterMetadata:
             request = pb.DeleteOffsetsRequest(
                 group_id=group_id,
                 partitions=page,
-                coordinator=convert.coordination_to_pb(coordination),
+                coordinator=coordination_to_pb(coordination),
             )
             await call_unary(self._stub.DeleteOffsets, request, deadline_s=_OFFSETS_DEADLINE_S)
 
@@ -259,7 +272,7 @@ class GrpcClusterMetadata:
             "due",
             _SCAN_DEADLINE_S,
         )
-        return [convert.due_offsets_from_pb(due) for due in found]
+        return [due_offsets_from_pb(due) for due in found]
 
     async def expire_offsets(
         self, group_id: str, expiry: OffsetExpiry, coordination: topology.Coordination
@@ -272,7 +285,7 @@ class GrpcClusterMetadata:
                 expiry_time_ms=expiry.expiry_time_ms,
                 retention_ms=expiry.retention_ms,
                 now_ms=expiry.now_ms,
-                coordinator=convert.coordination_to_pb(coordination),
+                coordinator=coordination_to_pb(coordination),
             )
             answer = await call_unary(
                 self._stub.ExpireOffsets, request, deadline_s=_SCAN_DEADLINE_S
@@ -287,7 +300,7 @@ class GrpcClusterMetadata:
         """Makes a call that is not idempotent, and so is not retried."""
         await self._channel.until_connected()
         answer = await call_unary(method, request, deadline_s=self._deadline_s, retry=False)
-        return [convert.topic_result_from_pb(result) for result in answer.results]
+        return [topic_result_from_pb(result) for result in answer.results]
 
 
 def _partitions(partitions: Sequence[tuple[str, int]] | None) -> list[pb.TopicPartition]:

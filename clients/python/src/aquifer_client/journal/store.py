@@ -26,7 +26,15 @@ from aquifer_core.journal.store import (
 from aquifer_core.journal.stubs import brief, stub_size
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
-from aquifer_rpc.convert import journal as convert
+from aquifer_rpc.convert.journal import (
+    chunk_from_pb,
+    chunk_to_pb,
+    lease_to_pb,
+    logs_from_pb,
+    logs_to_pb,
+    shard_claim_to_pb,
+    shards_from_pb,
+)
 from aquifer_rpc.group_pages import pages
 
 _DEADLINE_S: Final = 5.0
@@ -47,7 +55,7 @@ class GrpcJournalStore:
     async def describe(self) -> Shards:
         request = pb.DescribeShardsRequest()
         response = await call_unary(self._stub.DescribeShards, request, deadline_s=_DEADLINE_S)
-        return convert.shards_from_pb(response.shards)
+        return shards_from_pb(response.shards)
 
     async def claim(
         self,
@@ -59,7 +67,7 @@ class GrpcJournalStore:
     ) -> Shards:
         request = _claim_request(owner, address, problem, impediment, shards)
         response = await call_unary(self._stub.ClaimShards, request, deadline_s=_CLAIM_DEADLINE_S)
-        return convert.shards_from_pb(response.shards)
+        return shards_from_pb(response.shards)
 
     def claim_blocking(
         self, owner: str, address: str, problem: str, impediment: str, shards: ShardClaim
@@ -71,11 +79,11 @@ class GrpcJournalStore:
         )
 
     async def release(self, lease: Lease) -> None:
-        request = pb.ReleaseShardRequest(lease=convert.lease_to_pb(lease))
+        request = pb.ReleaseShardRequest(lease=lease_to_pb(lease))
         await call_unary(self._stub.ReleaseShard, request, deadline_s=_CLAIM_DEADLINE_S)
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
-        held = convert.lease_to_pb(lease)
+        held = lease_to_pb(lease)
         head = pb.JournalHead(sequence=previous.sequence, hash=previous.hash)
         if added is None:
             check = pb.SyncJournalHeadRequest(lease=held, head=head)
@@ -123,7 +131,7 @@ class GrpcJournalStore:
             offsets=(pb.LogOffset(key=key, offset=offset) for key, offset in offsets.items())
         )
         response = await call_unary(self._stub.GetChunks, request, deadline_s=_DEADLINE_S)
-        return [convert.chunk_from_pb(chunk) for chunk in response.chunks]
+        return [chunk_from_pb(chunk) for chunk in response.chunks]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
         try:
@@ -147,7 +155,7 @@ class GrpcJournalStore:
             self._stub.ListCoordinatedLogs, request, deadline_s=_BULK_DEADLINE_S
         )
         async with aclosing(responses):
-            return convert.logs_from_pb([log async for page in responses for log in page.logs])
+            return logs_from_pb([log async for page in responses for log in page.logs])
 
     async def _completed(self, shard: int, amended: Sequence[StoredLog]) -> list[StoredLog]:
         """Adds the stored producers to the changed ones."""
@@ -166,7 +174,7 @@ class GrpcJournalStore:
         self, lease: Lease, checkpoint: Checkpoint, parts: Iterable[pb.PutCheckpointRequest]
     ) -> None:
         common = pb.PutCheckpointRequest(
-            lease=convert.lease_to_pb(lease),
+            lease=lease_to_pb(lease),
             sequence=checkpoint.sequence,
             floor=checkpoint.floor,
             items=len(checkpoint.logs) + len(checkpoint.amended) + len(checkpoint.chunks),
@@ -189,7 +197,7 @@ def _claim_request(
         address=address,
         problem=problem,
         impediment=impediment,
-        shards=None if shards is None else convert.shard_claim_to_pb(shards),
+        shards=None if shards is None else shard_claim_to_pb(shards),
     )
 
 
@@ -199,7 +207,7 @@ def _packed_parts(checkpoint: Checkpoint) -> Iterator[pb.PutCheckpointRequest]:
 
 
 def _released_parts(checkpoint: Checkpoint) -> Iterator[pb.PutCheckpointRequest]:
-    for logs in pages(convert.logs_to_pb(checkpoint.logs)):
+    for logs in pages(logs_to_pb(checkpoint.logs)):
         yield pb.PutCheckpointRequest(logs=logs)
-    for chunks in pages(map(convert.chunk_to_pb, checkpoint.chunks)):
+    for chunks in pages(map(chunk_to_pb, checkpoint.chunks)):
         yield pb.PutCheckpointRequest(chunks=chunks)

@@ -4,7 +4,7 @@ Every `x_from_pb` raises `InvalidRequestError` for a missing or malformed field,
 Kafka's enum numbers start at 0 and ours on the wire at 1, so enums shift by one.
 """
 
-from aquifer_rpc.convert.field import alike, required
+from aquifer_rpc.convert.field import required
 from aquifer_rpc.convert.metadata import (
     partition_change_from_pb,
     partition_change_to_pb,
@@ -53,7 +53,6 @@ from aquifer_rpc.convert.task_pauses import (
 )
 
 __all__ = [
-    "alike",
     "index_type_from_pb",
     "index_type_to_pb",
     "isolation_from_pb",

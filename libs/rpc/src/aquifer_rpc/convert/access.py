@@ -6,8 +6,6 @@ from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer_core.cluster_metadata.access import Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaKey
 
-from aquifer_rpc.convert.field import alike
-
 
 def acl_to_pb(acl: Acl) -> pb.Acl:
     return pb.Acl(**acl._asdict())
@@ -22,7 +20,14 @@ def credential_to_pb(credential: ScramCredential) -> pb.ScramCredential:
 
 
 def credential_from_pb(message: pb.ScramCredential) -> ScramCredential:
-    return alike(ScramCredential, message)
+    return ScramCredential(
+        name=message.name,
+        mechanism=message.mechanism,
+        iterations=message.iterations,
+        salt=message.salt,
+        stored_key=message.stored_key,
+        server_key=message.server_key,
+    )
 
 
 def quota_to_pb(key: QuotaKey, bytes_per_s: float | None) -> pb.ClientQuota:

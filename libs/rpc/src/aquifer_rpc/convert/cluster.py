@@ -33,7 +33,6 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.escaping import shortened
 
 from aquifer_rpc.convert import uuid_from_pb
-from aquifer_rpc.convert.field import alike
 from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
 
 _OPERATIONS = {
@@ -46,13 +45,19 @@ _OPERATIONS_FROM_PB = {number: operation for operation, number in _OPERATIONS.it
 
 
 def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
-    return alike(
-        pb.Broker,
-        broker,
+    return pb.Broker(
+        broker_id=broker.broker_id,
+        incarnation=broker.incarnation,
+        broker_epoch=broker.broker_epoch,
         endpoints=[
             pb.Endpoint(listener=endpoint.listener, host=endpoint.host, port=endpoint.port)
             for endpoint in broker.endpoints
         ],
+        rack=broker.rack,
+        broker_log_address=broker.broker_log_address,
+        alive=broker.alive,
+        log_dirs=broker.log_dirs,
+        features=broker.features,
         previous_broker_epoch=None
         if broker.previous_broker_epoch < 0
         else broker.previous_broker_epoch,
@@ -250,11 +255,14 @@ def default_from_pb(message: pb.ClusterDefault) -> ClusterDefault:
 
 
 def new_topic_to_pb(topic: NewTopic) -> pb.NewTopic:
-    return alike(
-        pb.NewTopic,
-        topic,
+    return pb.NewTopic(
+        name=topic.name,
+        num_partitions=topic.num_partitions,
+        replication_factor=topic.replication_factor,
         assignments=_assignments_to_pb(topic.assignments),
+        configs=topic.configs,
         topic_id=_id_to_pb(topic.topic_id) or None,
+        from_trash=topic.from_trash,
     )
 
 
@@ -381,11 +389,23 @@ def group_offset_from_pb(message: pb.GroupOffset) -> GroupOffset:
 
 
 def due_offsets_to_pb(due: DueOffsets) -> pb.DueOffsets:
-    return alike(pb.DueOffsets, due)
+    return pb.DueOffsets(
+        group_id=due.group_id,
+        topic=due.topic,
+        by_default_retention=due.by_default_retention,
+        by_own_retention=due.by_own_retention,
+        needs_upkeep=due.needs_upkeep,
+    )
 
 
 def due_offsets_from_pb(message: pb.DueOffsets) -> DueOffsets:
-    return alike(DueOffsets, message)
+    return DueOffsets(
+        group_id=message.group_id,
+        topic=message.topic,
+        by_default_retention=message.by_default_retention,
+        by_own_retention=message.by_own_retention,
+        needs_upkeep=message.needs_upkeep,
+    )
 
 
 def coordination_to_pb(coordination: Coordination) -> pb.GroupCoordinator:

@@ -22,8 +22,6 @@ from aquifer_core.journal.store import (
     StoredLog,
 )
 
-from aquifer_rpc.convert.field import alike
-
 _SNAPSHOT_PART_BYTES: Final = 1 << 20
 
 
@@ -64,11 +62,18 @@ def shards_to_pb(shards: Shards) -> pb.JournalShards:
         wal_epoch=shards.wal_epoch,
         wal_floor=shards.wal_floor,
         shards=(
-            alike(
-                pb.JournalShard,
-                shard,
+            pb.JournalShard(
+                shard=shard.shard,
+                term=shard.term,
+                owner=shard.owner,
+                address=shard.address,
                 head_sequence=shard.head.sequence,
                 head_hash=shard.head.hash.hex(),
+                checkpoint_sequence=shard.checkpoint_sequence,
+                floor=shard.floor,
+                problem=shard.problem,
+                load=shard.load,
+                batches_per_s=shard.batches_per_s,
             )
             for shard in shards.shards
         ),
@@ -86,7 +91,18 @@ def shards_from_pb(message: pb.JournalShards) -> Shards:
         wal_epoch=message.wal_epoch,
         wal_floor=message.wal_floor,
         shards=tuple(
-            alike(ShardInfo, shard, head=Head(shard.head_sequence, bytes.fromhex(shard.head_hash)))
+            ShardInfo(
+                shard=shard.shard,
+                term=shard.term,
+                owner=shard.owner,
+                address=shard.address,
+                head=Head(shard.head_sequence, bytes.fromhex(shard.head_hash)),
+                checkpoint_sequence=shard.checkpoint_sequence,
+                floor=shard.floor,
+                problem=shard.problem,
+                load=shard.load,
+                batches_per_s=shard.batches_per_s,
+            )
             for shard in message.shards
         ),
         candidates={

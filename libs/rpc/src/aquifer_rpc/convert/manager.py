@@ -8,28 +8,53 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.partition_role import PartitionRole, RewriteConfig, TopicConfig
 
-from aquifer_rpc.convert.field import alike, required
+from aquifer_rpc.convert.field import required
 from aquifer_rpc.convert.partition import tip_from_pb, tip_to_pb
 from aquifer_rpc.convert.segment import segment_metadata_from_pb, segment_metadata_to_pb
 
 
 def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
-    return alike(
-        common.TopicConfig,
-        config,
+    return common.TopicConfig(
+        remote_storage_enable=config.remote_storage_enable,
+        retention_ms=config.retention_ms,
+        retention_bytes=config.retention_bytes,
+        local_retention_ms=config.local_retention_ms,
+        local_retention_bytes=config.local_retention_bytes,
+        remote_log_copy_disable=config.remote_log_copy_disable,
+        remote_log_retention_minutes=config.remote_log_retention_minutes,
+        remote_log_retention_bytes=config.remote_log_retention_bytes,
+        expiration_paused=config.expiration_paused,
         rewrite=None if config.rewrite is None else common.RewriteConfig(**asdict(config.rewrite)),
+        is_linked=config.is_linked,
     )
 
 
 def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
     minutes = config.HasField("remote_log_retention_minutes")
     size_bytes = config.HasField("remote_log_retention_bytes")
-    return alike(
-        TopicConfig,
-        config,
+    return TopicConfig(
+        remote_storage_enable=config.remote_storage_enable,
+        retention_ms=config.retention_ms,
+        retention_bytes=config.retention_bytes,
+        local_retention_ms=config.local_retention_ms,
+        local_retention_bytes=config.local_retention_bytes,
+        remote_log_copy_disable=config.remote_log_copy_disable,
+        expiration_paused=config.expiration_paused,
+        is_linked=config.is_linked,
         remote_log_retention_minutes=config.remote_log_retention_minutes if minutes else None,
         remote_log_retention_bytes=config.remote_log_retention_bytes if size_bytes else None,
-        rewrite=alike(RewriteConfig, config.rewrite) if config.HasField("rewrite") else None,
+        rewrite=RewriteConfig(
+            segment_bytes=config.rewrite.segment_bytes,
+            index_interval_bytes=config.rewrite.index_interval_bytes,
+            file_delete_delay_ms=config.rewrite.file_delete_delay_ms,
+            compact=config.rewrite.compact,
+            delete_retention_ms=config.rewrite.delete_retention_ms,
+            min_cleanable_dirty_ratio=config.rewrite.min_cleanable_dirty_ratio,
+            min_compaction_lag_ms=config.rewrite.min_compaction_lag_ms,
+            max_compaction_lag_ms=config.rewrite.max_compaction_lag_ms,
+        )
+        if config.HasField("rewrite")
+        else None,
     )
 
 

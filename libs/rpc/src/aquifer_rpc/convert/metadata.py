@@ -14,7 +14,7 @@ from aquifer_core.ports import (
 )
 from aquifer_core.segment import RemotePartitionDeleteMetadata
 
-from aquifer_rpc.convert.field import alike, missing, required
+from aquifer_rpc.convert.field import missing, required
 from aquifer_rpc.convert.partition import tip_from_pb, tip_to_pb, uuid_from_pb
 from aquifer_rpc.convert.segment import (
     partition_delete_state_from_pb,
@@ -61,20 +61,28 @@ def partition_deletion_to_pb(deletion: RemotePartitionDeleteMetadata) -> pb.Part
 
 
 def retention_policy_to_pb(policy: RetentionPolicy) -> pb.RetentionPolicy:
-    return alike(
-        pb.RetentionPolicy,
-        policy,
+    return pb.RetentionPolicy(
+        retention_ms=policy.retention_ms,
+        retention_bytes=policy.retention_bytes,
+        log_start_offset=policy.log_start_offset,
+        log_end_offset=policy.log_end_offset,
+        local_only_bytes=policy.local_only_bytes,
         in_progress=sorted(str(segment_id) for segment_id in policy.in_progress),
+        copy_abandoned_after_ms=policy.copy_abandoned_after_ms,
     )
 
 
 def retention_policy_from_pb(message: pb.RetentionPolicy, field: str = "policy") -> RetentionPolicy:
-    return alike(
-        RetentionPolicy,
-        message,
+    return RetentionPolicy(
+        retention_ms=message.retention_ms,
+        retention_bytes=message.retention_bytes,
+        log_start_offset=message.log_start_offset,
+        log_end_offset=message.log_end_offset,
+        local_only_bytes=message.local_only_bytes,
         in_progress=frozenset(
             uuid_from_pb(text, f"{field}.in_progress") for text in message.in_progress
         ),
+        copy_abandoned_after_ms=message.copy_abandoned_after_ms,
     )
 
 
@@ -153,26 +161,31 @@ def partition_change_from_pb(message: pb.WatchPartitionResponse) -> PartitionCha
 
 def segment_event_to_pb(event: SegmentEvent) -> pb.SegmentEvent:
     """Converts a history event. The message omits the segment id, which is in the request."""
-    return alike(
-        pb.SegmentEvent,
-        event,
-        from_state=(
-            segment_pb2.REMOTE_LOG_SEGMENT_STATE_UNSPECIFIED
-            if event.from_state is None
-            else segment_state_to_pb(event.from_state)
-        ),
+    return pb.SegmentEvent(
+        sequence=event.sequence,
+        from_state=segment_pb2.REMOTE_LOG_SEGMENT_STATE_UNSPECIFIED
+        if event.from_state is None
+        else segment_state_to_pb(event.from_state),
         to_state=segment_state_to_pb(event.to_state),
+        broker_id=event.broker_id,
+        leader_epoch=event.leader_epoch,
+        reason=event.reason,
+        trace_id=event.trace_id,
+        timestamp_ms=event.timestamp_ms,
     )
 
 
 def segment_event_from_pb(message: pb.SegmentEvent, segment_id: RemoteLogSegmentId) -> SegmentEvent:
-    return alike(
-        SegmentEvent,
-        message,
+    return SegmentEvent(
+        sequence=message.sequence,
         segment_id=segment_id,
-        from_state=(
-            segment_state_from_pb(message.from_state, "from_state") if message.from_state else None
-        ),
+        from_state=segment_state_from_pb(message.from_state, "from_state")
+        if message.from_state
+        else None,
         to_state=segment_state_from_pb(message.to_state, "to_state"),
+        broker_id=message.broker_id,
         leader_epoch=message.leader_epoch if message.HasField("leader_epoch") else None,
+        reason=message.reason,
+        trace_id=message.trace_id,
+        timestamp_ms=message.timestamp_ms,
     )

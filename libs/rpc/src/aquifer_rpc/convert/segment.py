@@ -13,7 +13,7 @@ from aquifer_core.segment import (
 )
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 
-from aquifer_rpc.convert.field import alike, required, shifted_from_pb
+from aquifer_rpc.convert.field import required, shifted_from_pb
 from aquifer_rpc.convert.partition import tip_from_pb, tip_to_pb, uuid_from_pb
 
 
@@ -103,7 +103,15 @@ def segment_metadata_from_pb(
 
 
 def _rewrite_from_pb(message: pb.SegmentRewrite) -> SegmentRewrite:
-    return alike(SegmentRewrite, message)
+    return SegmentRewrite(
+        generation=message.generation,
+        merges=message.merges,
+        oldest_timestamp_ms=message.oldest_timestamp_ms,
+        deleted_below=message.deleted_below,
+        compacted_below=message.compacted_below,
+        next_horizon_ms=message.next_horizon_ms,
+        erased_after=message.erased_after,
+    )
 
 
 def segment_update_to_pb(

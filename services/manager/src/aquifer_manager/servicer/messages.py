@@ -11,7 +11,6 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_rpc import convert
-from aquifer_rpc.convert import alike
 from aquifer_rpc.convert.manager import topic_config_to_pb
 from aquifer_rpc.server.replica_limits import serves_read_replica
 
@@ -122,17 +121,26 @@ def action_to_pb(action: TaskAction) -> pb.TaskAction:
 
 def view_to_pb(view: PartitionView) -> pb.PartitionState:
     """Converts a partition's state to its message."""
-    return alike(
-        pb.PartitionState,
-        view,
+    return pb.PartitionState(
         topic_id_partition=convert.tip_to_pb(view.topic_id_partition),
+        leader_broker_id=view.leader_broker_id,
+        leader_epoch=view.leader_epoch,
+        leader=view.leader,
         tasks=[_task_to_pb(task) for task in view.tasks],
         paused=bool(view.pauses),
-        pauses=map(convert.task_pause_to_pb, view.pauses),
+        log_start_offset=view.log_start_offset,
+        local_log_start_offset=view.local_log_start_offset,
+        highest_remote_offset=view.highest_remote_offset,
+        last_stable_offset=view.last_stable_offset,
+        log_end_offset=view.log_end_offset,
         copy_lag_bytes=view.lag.size_bytes,
         copy_lag_segments=view.lag.segments,
         copy_lag_ms=view.lag.age_ms,
+        copied_segments=view.copied_segments,
+        copied_bytes=view.copied_bytes,
+        deleted_segments=view.deleted_segments,
         config=topic_config_to_pb(view.config),
+        pauses=map(convert.task_pause_to_pb, view.pauses),
     )
 
 
@@ -160,9 +168,13 @@ def up_to_date_pages(
 
 
 def _task_to_pb(task: TaskState) -> pb.TaskState:
-    return alike(
-        pb.TaskState,
-        task,
+    return pb.TaskState(
         type=pb.TaskType.ValueType(task.key.type.value),
+        running=task.running,
         next_run_in_ms=max(task.next_run_in_ms, 0),
+        since_success_ms=task.since_success_ms,
+        consecutive_failures=task.consecutive_failures,
+        last_error_reason=task.last_error_reason,
+        last_error=task.last_error,
+        runs=task.runs,
     )

@@ -6,7 +6,14 @@ from typing import Final
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceServicer
 from aquifer_core.cluster_metadata.access import AccessChange
-from aquifer_rpc.convert import access as convert
+from aquifer_rpc.convert.access import (
+    acl_from_pb,
+    acl_to_pb,
+    credential_from_pb,
+    credential_to_pb,
+    quota_key_from_pb,
+    quota_to_pb,
+)
 
 from aquifer_metadata.domain.access import ManagedAccessStore
 
@@ -31,8 +38,8 @@ class AccessControlServicer(AccessControlServiceServicer):
             yield pb.SyncAccessControlResponse(
                 version=state.version,
                 suspended=state.suspended,
-                acls=map(convert.acl_to_pb, state.acls[part]),
-                credentials=map(convert.credential_to_pb, state.credentials[part]),
+                acls=map(acl_to_pb, state.acls[part]),
+                credentials=map(credential_to_pb, state.credentials[part]),
             )
 
     async def AlterAccessControl(
@@ -40,9 +47,9 @@ class AccessControlServicer(AccessControlServiceServicer):
     ) -> pb.AlterAccessControlResponse:
         await self._store.alter(
             AccessChange(
-                added_acls=list(map(convert.acl_from_pb, request.added_acls)),
-                removed_acls=list(map(convert.acl_from_pb, request.removed_acls)),
-                added_credentials=list(map(convert.credential_from_pb, request.added_credentials)),
+                added_acls=list(map(acl_from_pb, request.added_acls)),
+                removed_acls=list(map(acl_from_pb, request.removed_acls)),
+                added_credentials=list(map(credential_from_pb, request.added_credentials)),
                 removed_credentials=[
                     (credential.name, credential.mechanism)
                     for credential in request.removed_credentials
@@ -73,9 +80,7 @@ class AccessControlServicer(AccessControlServiceServicer):
         for start in range(0, max(1, len(quotas)), _PART_ENTRIES):
             yield pb.SyncClientQuotasResponse(
                 version=state.version,
-                quotas=[
-                    convert.quota_to_pb(*quota) for quota in quotas[start : start + _PART_ENTRIES]
-                ],
+                quotas=[quota_to_pb(*quota) for quota in quotas[start : start + _PART_ENTRIES]],
             )
 
     async def AlterClientQuotas(
@@ -83,7 +88,7 @@ class AccessControlServicer(AccessControlServiceServicer):
     ) -> pb.AlterClientQuotasResponse:
         await self._store.alter_quotas(
             {
-                convert.quota_key_from_pb(change): change.bytes_per_second
+                quota_key_from_pb(change): change.bytes_per_second
                 if change.HasField("bytes_per_second")
                 else None
                 for change in request.changes

@@ -18,7 +18,7 @@ from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, spli
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.rounds import Head
 from aquifer_core.journal.shards import MAX_SHARDS
-from aquifer_rpc.convert import alike, segment_metadata_from_pb, tip_from_pb, uuid_from_pb
+from aquifer_rpc.convert import segment_metadata_from_pb, tip_from_pb, uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
 from aquifer_rpc.convert.journal import chunk_from_pb, log_from_pb
 
@@ -112,16 +112,22 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         first, data = await join_manifest(parts())
         if first is None:
             raise InvalidRequestError("the request stream is empty; send the options first")
-        options = alike(
-            ports.RestoreOptions,
-            first,
+        options = ports.RestoreOptions(
+            dry_run=first.dry_run,
+            sequence=first.sequence,
+            stored_sequence=first.stored_sequence,
             brokers=tuple(first.brokers),
             segment_brokers=tuple(first.segment_brokers),
-            hand_overs=hand_overs,
+            default_cluster_id=first.default_cluster_id,
+            owner_version=first.owner_version,
+            caller_claims=first.caller_claims,
             unproven_topic_ids=[
                 uuid_from_pb(topic_id, "unproven_topic_ids")
                 for topic_id in first.unproven_topic_ids
             ],
+            restores_journal=first.restores_journal,
+            restores_shards=first.restores_shards,
+            hand_overs=hand_overs,
         )
         result = await self._store.restore(data, options)
         if first.HasField("first_topic"):
@@ -228,6 +234,14 @@ def _page(result: ports.RestoreResult, start: int) -> pb.RestoreClusterResponse:
 
 
 def _local_log(log: pb.LocalLog) -> LocalLog:
-    return alike(
-        LocalLog, log, topic_id=log.topic_id and str(uuid_from_pb(log.topic_id, "logs.topic_id"))
+    return LocalLog(
+        topic=log.topic,
+        topic_id=log.topic_id and str(uuid_from_pb(log.topic_id, "logs.topic_id")),
+        partition=log.partition,
+        leader_epoch=log.leader_epoch,
+        start_offset=log.start_offset,
+        modified_ms=log.modified_ms,
+        empty=log.empty,
+        diskless=log.diskless,
+        active_base_offset=log.active_base_offset,
     )

@@ -15,7 +15,17 @@ from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from aquifer_core.journal.packed_checkpoint import CheckpointUnpacker
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
 from aquifer_core.journal.store import Checkpoint, JournalStore, ShardClaim
-from aquifer_rpc.convert import journal as convert
+from aquifer_rpc.convert.journal import (
+    chunk_from_pb,
+    chunk_to_pb,
+    key_from_pb,
+    keys_from_pb,
+    lease_from_pb,
+    logs_from_pb,
+    logs_to_pb,
+    shard_claim_from_pb,
+    shards_to_pb,
+)
 from aquifer_rpc.group_pages import pages
 
 
@@ -28,7 +38,7 @@ class JournalServicer(JournalServiceServicer):
     async def DescribeShards(
         self, request: pb.DescribeShardsRequest, context: object
     ) -> pb.DescribeShardsResponse:
-        return pb.DescribeShardsResponse(shards=convert.shards_to_pb(await self._store.describe()))
+        return pb.DescribeShardsResponse(shards=shards_to_pb(await self._store.describe()))
 
     async def ClaimShards(
         self, request: pb.ClaimShardsRequest, context: object
@@ -39,19 +49,19 @@ class JournalServicer(JournalServiceServicer):
         COORDINATOR_TEXT.check(max(map(len, texts)))
         claim = _shard_claim(request.shards) if request.HasField("shards") else None
         shards = await self._store.claim(*texts, claim)
-        return pb.ClaimShardsResponse(shards=convert.shards_to_pb(shards))
+        return pb.ClaimShardsResponse(shards=shards_to_pb(shards))
 
     async def ReleaseShard(
         self, request: pb.ReleaseShardRequest, context: object
     ) -> pb.ReleaseShardResponse:
-        await self._store.release(convert.lease_from_pb(request.lease))
+        await self._store.release(lease_from_pb(request.lease))
         return pb.ReleaseShardResponse()
 
     async def AppendRound(
         self, request: pb.AppendRoundRequest, context: object
     ) -> pb.AppendRoundResponse:
         previous = Head(request.previous.sequence, request.previous.hash)
-        lease = convert.lease_from_pb(request.lease)
+        lease = lease_from_pb(request.lease)
         await self._store.append(lease, previous, _one_round(request.round))
         return pb.AppendRoundResponse()
 
@@ -59,7 +69,7 @@ class JournalServicer(JournalServiceServicer):
         self, request: pb.SyncJournalHeadRequest, context: object
     ) -> pb.SyncJournalHeadResponse:
         head = Head(request.head.sequence, request.head.hash)
-        await self._store.append(convert.lease_from_pb(request.lease), head, None)
+        await self._store.append(lease_from_pb(request.lease), head, None)
         return pb.SyncJournalHeadResponse()
 
     async def RequireRound(
@@ -77,21 +87,21 @@ class JournalServicer(JournalServiceServicer):
     async def ListCoordinatedLogs(
         self, request: pb.ListCoordinatedLogsRequest, context: object
     ) -> AsyncIterator[pb.ListCoordinatedLogsResponse]:
-        store, keys = self._store, set(convert.keys_from_pb(request.keys))
+        store, keys = self._store, set(keys_from_pb(request.keys))
         if request.quiet_ms > 0:
             keys = set(await store.quiet_logs(request.shard, request.quiet_ms))
         read = store.brief_logs if request.brief or request.quiet_ms > 0 else store.logs
         logs = await read(request.shard, keys)
-        for page in pages(convert.logs_to_pb(logs)):
+        for page in pages(logs_to_pb(logs)):
             yield pb.ListCoordinatedLogsResponse(logs=page)
 
     async def GetChunks(
         self, request: pb.GetChunksRequest, context: object
     ) -> pb.GetChunksResponse:
         COORDINATOR_REQUEST.check(len(request.offsets))
-        offsets = {convert.key_from_pb(offset.key): offset.offset for offset in request.offsets}
+        offsets = {key_from_pb(offset.key): offset.offset for offset in request.offsets}
         chunks = await self._store.chunks(offsets)
-        return pb.GetChunksResponse(chunks=map(convert.chunk_to_pb, chunks))
+        return pb.GetChunksResponse(chunks=map(chunk_to_pb, chunks))
 
     async def PutCheckpoint(
         self, request_iterator: AsyncIterator[pb.PutCheckpointRequest], context: object
@@ -102,10 +112,10 @@ class JournalServicer(JournalServiceServicer):
         async for last in request_iterator:
             CHECKPOINT.check(size_bytes := size_bytes + last.ByteSize())
             parts += last.logs
-            packed.chunks += map(convert.chunk_from_pb, last.chunks)
+            packed.chunks += map(chunk_from_pb, last.chunks)
             packed.add(last.packed)
         logs, amended, chunks = (
-            packed.logs + convert.logs_from_pb(parts),
+            packed.logs + logs_from_pb(parts),
             packed.amended,
             packed.chunks,
         )
@@ -115,7 +125,7 @@ class JournalServicer(JournalServiceServicer):
         checkpoint = Checkpoint(
             sequence=last.sequence, floor=last.floor, logs=logs, chunks=chunks, amended=amended
         )
-        await self._store.checkpoint(convert.lease_from_pb(last.lease), checkpoint)
+        await self._store.checkpoint(lease_from_pb(last.lease), checkpoint)
         return pb.PutCheckpointResponse()
 
     async def DescribeEpochUse(
@@ -134,7 +144,7 @@ def _shard_claim(message: pb.ShardClaim) -> ShardClaim:
         COORDINATOR_TEXT.check(len(report.problem))
         if not (0 <= report.load < math.inf and 0 <= report.batches_per_s < math.inf):
             raise InvalidRequestError("a shard's load and rate must be finite, and not negative")
-    return convert.shard_claim_from_pb(message)
+    return shard_claim_from_pb(message)
 
 
 def _one_round(data: bytes) -> Round:

@@ -31,7 +31,6 @@ from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.bulk_deletion import record_deletions
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.convert import alike
 from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_storage.domain.maintenance.last_batch import LastBatch
@@ -87,7 +86,14 @@ class GrpcMetadataView:
             response = await call_unary(
                 self._store.DescribeOwner, request, deadline_s=_OWNER_DEADLINE_S
             )
-            return alike(OwnerState, response)
+            return OwnerState(
+                cluster_id=response.cluster_id,
+                version=response.version,
+                running=response.running,
+                has_topic=response.has_topic,
+                storage_claims=response.storage_claims,
+                is_new=response.is_new,
+            )
         return None
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
@@ -129,7 +135,13 @@ class GrpcMetadataView:
                 self._trash.GetDisposals, request, deadline_s=_OWNER_DEADLINE_S
             )
             return {
-                segment_id: alike(Disposal, disposal)
+                segment_id: Disposal(
+                    keep_ms=disposal.keep_ms,
+                    reason=disposal.reason,
+                    cluster_id=disposal.cluster_id,
+                    grace_ms=disposal.grace_ms,
+                    is_topic_erased=disposal.is_topic_erased,
+                )
                 for segment_id, disposal in zip(segment_ids, response.disposals, strict=True)
             }
         return dict.fromkeys(segment_ids, Disposal())

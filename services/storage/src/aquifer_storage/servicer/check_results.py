@@ -3,7 +3,6 @@
 from typing import Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
-from aquifer_rpc.convert import alike
 
 from aquifer_storage.domain.maintenance.store_check import CheckResult, Outcome
 
@@ -16,4 +15,13 @@ _OUTCOMES: Final = {
 
 def check_result_to_pb(result: CheckResult) -> pb.CheckStoreResponse:
     """Convert a result."""
-    return alike(pb.CheckStoreResponse, result, outcome=_OUTCOMES[result.outcome])
+    return pb.CheckStoreResponse(
+        name=result.name,
+        outcome=_OUTCOMES[result.outcome],
+        message=result.message,
+        duration_ms=result.duration_ms,
+        number=result.number,
+        total=result.total,
+        keeping=result.keeping,
+        is_unverified=result.is_unverified,
+    )

@@ -13,7 +13,6 @@ from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.segment import CopyResult
 from aquifer_rpc import convert
-from aquifer_rpc.convert import alike
 from aquifer_rpc.convert import wal as wal_convert
 from aquifer_rpc.convert.broker_log import log_changes_to_pb, log_query_from_pb
 from aquifer_rpc.convert.health import finding_to_pb, gap_to_pb
@@ -172,11 +171,18 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     ) -> pb.ListProducersBehindResponse:
         return pb.ListProducersBehindResponse(
             producers=[
-                alike(
-                    pb.ProducerBehind,
-                    producer,
+                pb.ProducerBehind(
+                    client_id=producer.client_id,
+                    principal=producer.principal,
+                    host=producer.host,
+                    window_requests=producer.window_requests,
+                    window_bytes=producer.window_bytes,
+                    client_setting=producer.client_setting,
+                    broker_setting=producer.broker_setting,
                     puts_per_second=producer.puts_per_s,
                     requests_per_second=producer.requests_per_s,
+                    has_lost_transaction=producer.has_lost_transaction,
+                    waits_for_each_write=producer.waits_for_each_write,
                 )
                 for producer in self._logs.producers_behind()
             ]

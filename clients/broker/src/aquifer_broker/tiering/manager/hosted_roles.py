@@ -5,7 +5,6 @@ from dataclasses import fields, replace
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, RewriteConfig, TopicConfig
-from aquifer_rpc.convert import alike
 
 from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.log.config import LogConfig
@@ -63,12 +62,18 @@ class HostedRoles:
                 remote_log_retention_minutes=-1,
                 remote_log_retention_bytes=-1,
             )
-        return alike(
-            TopicConfig,
-            config,
+        return TopicConfig(
             remote_storage_enable=config.tiered,
+            retention_ms=config.retention_ms,
+            retention_bytes=config.retention_bytes,
+            local_retention_ms=config.local_retention_ms,
+            local_retention_bytes=config.local_retention_bytes,
+            remote_log_copy_disable=config.remote_log_copy_disable,
+            remote_log_retention_minutes=config.remote_log_retention_minutes,
+            remote_log_retention_bytes=config.remote_log_retention_bytes,
             expiration_paused=config.aquifer_expiration_paused,
             rewrite=_rewrite_config(config) if config.diskless_enable else None,
+            is_linked=config.is_linked,
         )
 
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
@@ -19,7 +18,6 @@ from aquifer_manager.domain.rewrite.successors import is_replaced
 _GROUP_SIZE: Final = 16
 
 
-@dataclass(eq=False, repr=False)
 class ExpirationRun:
     """One run of deletions for a leader. A segment that cannot be deleted does not stop the others.
 
@@ -30,12 +28,17 @@ class ExpirationRun:
         failures: An error for each of those that were tried in vain.
     """
 
-    leader: Assignment
-    deletion: SegmentDeletion
-    telemetry: Telemetry
-    is_current: Callable[[Assignment], bool]
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        leader: Assignment,
+        deletion: SegmentDeletion,
+        telemetry: Telemetry,
+        is_current: Callable[[Assignment], bool],
+    ) -> None:
+        self._leader = leader
+        self._deletion = deletion
+        self._telemetry = telemetry
+        self._is_current = is_current
         self.deleted: list[RetentionCandidate] = []
         self.failures: list[AquiferError] = []
 
@@ -46,15 +49,15 @@ class ExpirationRun:
             StaleLeaderEpochError: Metadata knows a later leader.
         """
         for group in _groups(candidates):
-            if not self.is_current(self.leader):
+            if not self._is_current(self._leader):
                 return
             await self._attempt(group, self._delete_group(group))
 
     async def _delete_group(self, group: Sequence[RetentionCandidate]) -> None:
-        deletion, leader, reason = self.deletion, self.leader, group[0].reason.value
+        deletion, leader, reason = self._deletion, self._leader, group[0].reason.value
         if not await deletion.mark_all(_segments(group), reason=reason, leader=leader):
             for candidate in group:
-                if self.is_current(leader):
+                if self._is_current(leader):
                     await self._attempt([candidate], self._delete_alone(candidate))
             return
         if is_replaced(group[0].metadata):
@@ -62,7 +65,7 @@ class ExpirationRun:
             are_erased = await gather_all(map(self._erase, group))
         else:
             # The oldest goes first, so that an interruption leaves no gap in the store.
-            are_erased = [self.is_current(leader) and await self._erase(one) for one in group]
+            are_erased = [self._is_current(leader) and await self._erase(one) for one in group]
         erased = [one for one, is_erased in zip(group, are_erased, strict=True) if is_erased]
         if await deletion.finish_all(_segments(erased), reason=reason, leader=leader):
             self._note_deleted(erased)
@@ -73,17 +76,17 @@ class ExpirationRun:
     async def _erase(self, candidate: RetentionCandidate) -> bool:
         async def erase() -> None:
             with self._span(candidate.metadata):
-                await self.deletion.delete_objects(candidate.metadata)
+                await self._deletion.delete_objects(candidate.metadata)
 
         return await self._attempt([candidate], erase())
 
     async def _delete_alone(self, candidate: RetentionCandidate) -> None:
         with self._span(candidate.metadata):
-            await self.deletion.delete(
+            await self._deletion.delete(
                 candidate.metadata,
                 reason=candidate.reason.value,
-                broker_id=self.leader.broker_id,
-                leader_epoch=self.leader.leader_epoch,
+                broker_id=self._leader.broker_id,
+                leader_epoch=self._leader.leader_epoch,
             )
         self._note_deleted([candidate])
 
@@ -103,12 +106,12 @@ class ExpirationRun:
         return True
 
     def _note_deleted(self, candidates: Sequence[RetentionCandidate]) -> None:
-        self.leader.work.deleted_segments += len(candidates)
+        self._leader.work.deleted_segments += len(candidates)
         self.deleted += candidates
 
     def _span(self, segment: RemoteLogSegmentMetadata) -> AbstractContextManager[None]:
-        tip = self.leader.topic_id_partition
-        return self.telemetry.span("delete segment", tip, segment_attributes(segment))
+        tip = self._leader.topic_id_partition
+        return self._telemetry.span("delete segment", tip, segment_attributes(segment))
 
 
 def _groups(candidates: Sequence[RetentionCandidate]) -> Iterator[list[RetentionCandidate]]:

@@ -10,8 +10,25 @@ from aquifer_core.cluster_metadata.offset_expiry import OffsetExpiry
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicPartition
 from aquifer_core.config.declared import operator_configs
 from aquifer_core.errors import InvalidRequestError
-from aquifer_rpc.convert import cluster as convert
 from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.convert.cluster import (
+    broker_from_pb,
+    config_change_from_pb,
+    coordination_from_pb,
+    due_offsets_from_pb,
+    due_offsets_to_pb,
+    group_offset_from_pb,
+    group_offset_to_pb,
+    isr_change_from_pb,
+    new_partitions_from_pb,
+    new_topic_from_pb,
+    partition_result_to_pb,
+    replica_report_from_pb,
+    topic_partitions_from_pb,
+    topic_result_to_pb,
+    transaction_state_from_pb,
+    transaction_state_to_pb,
+)
 from aquifer_rpc.group_pages import first_page, rows_to_read
 
 from aquifer_metadata.domain import ports
@@ -118,11 +135,11 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.CreateTopicsResponse:
         cluster_requests.check_assigned(request.topics, self._stores.topics.max_partitions)
         created = await self._stores.topics.create(
-            [convert.new_topic_from_pb(topic) for topic in request.topics],
+            [new_topic_from_pb(topic) for topic in request.topics],
             validate_only=request.validate_only,
         )
         response = pb.CreateTopicsResponse(
-            results=[convert.topic_result_to_pb(result) for result in created.results],
+            results=[topic_result_to_pb(result) for result in created.results],
             version=created.version,
         )
         return fit_results(response)
@@ -136,7 +153,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
             request.names, [uuid_from_pb(text, "topic_ids") for text in request.topic_ids]
         )
         response = pb.DeleteTopicsResponse(
-            results=[convert.topic_result_to_pb(result) for result in deleted.results],
+            results=[topic_result_to_pb(result) for result in deleted.results],
             version=deleted.version,
         )
         return fit_results(response)
@@ -147,11 +164,11 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         cluster_requests.check_assigned(request.topics, self._stores.topics.max_partitions)
         cluster_requests.check_topic_names(topic.name for topic in request.topics)
         grown = await self._stores.topics.add_partitions(
-            [convert.new_partitions_from_pb(topic) for topic in request.topics],
+            [new_partitions_from_pb(topic) for topic in request.topics],
             validate_only=request.validate_only,
         )
         response = pb.CreatePartitionsResponse(
-            results=[convert.topic_result_to_pb(result) for result in grown.results],
+            results=[topic_result_to_pb(result) for result in grown.results],
             version=grown.version,
         )
         return fit_results(response)
@@ -163,7 +180,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         resource = _config_resource(request.resource_type, request.resource_name)
         configs, version = await self._stores.configs.alter(
             resource,
-            [convert.config_change_from_pb(change) for change in request.changes],
+            [config_change_from_pb(change) for change in request.changes],
             validate_only=request.validate_only,
         )
         return fit_configs(pb.AlterConfigsResponse(version=version), _shown(resource, configs))
@@ -190,21 +207,19 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         self, request: pb.AlterPartitionRequest, context: object
     ) -> pb.AlterPartitionResponse:
         cluster_requests.check_isr_changes([request])
-        [result] = await self._stores.partitions.change_isrs([convert.isr_change_from_pb(request)])
+        [result] = await self._stores.partitions.change_isrs([isr_change_from_pb(request)])
         if result.error is not None:
             raise result.error
-        return pb.AlterPartitionResponse(partition=convert.partition_result_to_pb(result).partition)
+        return pb.AlterPartitionResponse(partition=partition_result_to_pb(result).partition)
 
     async def AlterPartitions(
         self, request: pb.AlterPartitionsRequest, context: object
     ) -> pb.AlterPartitionsResponse:
         cluster_requests.check_isr_changes(request.changes)
         results = await self._stores.partitions.change_isrs(
-            [convert.isr_change_from_pb(change) for change in request.changes]
+            [isr_change_from_pb(change) for change in request.changes]
         )
-        return fit_results(
-            pb.AlterPartitionsResponse(results=map(convert.partition_result_to_pb, results))
-        )
+        return fit_results(pb.AlterPartitionsResponse(results=map(partition_result_to_pb, results)))
 
     async def ReportReplicas(
         self, request: pb.ReportReplicasRequest, context: object
@@ -213,7 +228,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         await self._stores.partitions.report_replicas(
             request.broker_id,
             request.broker_epoch,
-            [convert.replica_report_from_pb(report) for report in request.reports],
+            [replica_report_from_pb(report) for report in request.reports],
         )
         return pb.ReportReplicasResponse()
 
@@ -231,13 +246,13 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.ElectLeadersResponse:
         cluster_requests.check_named(request.partitions)
         results, version = await self._stores.partitions.elect_leaders(
-            convert.topic_partitions_from_pb(request.partitions),
+            topic_partitions_from_pb(request.partitions),
             unclean=request.unclean,
             per_partition=request.per_partition,
         )
         response = pb.ElectLeadersResponse(
             version=version,
-            results=map(convert.partition_result_to_pb, results) if request.per_partition else (),
+            results=map(partition_result_to_pb, results) if request.per_partition else (),
         )
         return fit_results(response)
 
@@ -254,7 +269,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         )
         response = pb.ReassignPartitionsResponse(
             version=version,
-            results=map(convert.partition_result_to_pb, results) if request.per_partition else (),
+            results=map(partition_result_to_pb, results) if request.per_partition else (),
         )
         return fit_results(response)
 
@@ -275,8 +290,8 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.CommitOffsetsResponse:
         await self._stores.groups.commit(
             request.group_id,
-            [convert.group_offset_from_pb(offset) for offset in request.offsets],
-            convert.coordination_from_pb(request),
+            [group_offset_from_pb(offset) for offset in request.offsets],
+            coordination_from_pb(request),
         )
         return pb.CommitOffsetsResponse()
 
@@ -286,12 +301,12 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         after = TopicPartition(topic=request.after.topic, partition=request.after.partition)
         offsets = await self._stores.groups.fetch(
             request.group_id,
-            convert.topic_partitions_from_pb(request.partitions),
+            topic_partitions_from_pb(request.partitions),
             after if request.HasField("after") else None,
             rows_to_read(request.page_size),
         )
         page, has_more = first_page(
-            [convert.group_offset_to_pb(offset) for offset in offsets], request.page_size
+            [group_offset_to_pb(offset) for offset in offsets], request.page_size
         )
         return pb.FetchOffsetsResponse(offsets=page, has_more=has_more)
 
@@ -300,8 +315,8 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.DeleteOffsetsResponse:
         await self._stores.groups.delete(
             request.group_id,
-            convert.topic_partitions_from_pb(request.partitions),
-            convert.coordination_from_pb(request),
+            topic_partitions_from_pb(request.partitions),
+            coordination_from_pb(request),
         )
         return pb.DeleteOffsetsResponse()
 
@@ -311,10 +326,10 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         due = await self._stores.groups.due(
             request.expiry_time_ms,
             request.retention_ms,
-            convert.due_offsets_from_pb(request.after) if request.HasField("after") else None,
+            due_offsets_from_pb(request.after) if request.HasField("after") else None,
             rows_to_read(request.page_size),
         )
-        page, has_more = first_page(list(map(convert.due_offsets_to_pb, due)), request.page_size)
+        page, has_more = first_page(list(map(due_offsets_to_pb, due)), request.page_size)
         return pb.ListDueOffsetsResponse(due=page, has_more=has_more)
 
     async def ExpireOffsets(
@@ -327,7 +342,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
             now_ms=request.now_ms,
         )
         deleted = await self._stores.groups.expire(
-            request.group_id, expiry, convert.coordination_from_pb(request)
+            request.group_id, expiry, coordination_from_pb(request)
         )
         return pb.ExpireOffsetsResponse(deleted=deleted)
 
@@ -346,15 +361,13 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     ) -> pb.GetTransactionStateResponse:
         state = await self._stores.transactions.get(request.transactional_id)
         return pb.GetTransactionStateResponse(
-            state=None if state is None else convert.transaction_state_to_pb(state)
+            state=None if state is None else transaction_state_to_pb(state)
         )
 
     async def PutTransactionState(
         self, request: pb.PutTransactionStateRequest, context: object
     ) -> pb.PutTransactionStateResponse:
-        version = await self._stores.transactions.put(
-            convert.transaction_state_from_pb(request.state)
-        )
+        version = await self._stores.transactions.put(transaction_state_from_pb(request.state))
         return pb.PutTransactionStateResponse(version=version)
 
 
@@ -372,7 +385,7 @@ def _valid_name(text: str, field: str) -> str:
 def _valid_broker(message: pb.Broker) -> BrokerInfo:
     _check_broker_id(message.broker_id)
     uuid_from_pb(message.incarnation, "broker.incarnation")
-    return convert.broker_from_pb(message)
+    return broker_from_pb(message)
 
 
 def _shown(resource: ConfigResource, configs: Mapping[str, str]) -> Mapping[str, str]:
