@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import DescribeClocksRequest
@@ -32,25 +31,29 @@ async def refresh_identity(source: Channel) -> None:
         await call_unary(method, DescribeClocksRequest(), retry=False)
 
 
-@dataclass(eq=False, repr=False)
 class IdentityGuard:
     """A `CallGuard` that compares the identity in a request with the service's own.
 
     It admits callers without an identity, such as releases before 0.4.0. It also admits all until it has learned its own, because reads
     must outlast an outage of the metadata service.
 
-    Attributes:
+    Args:
         service: The service's name, for errors.
         refresh: Updates the identity, which a rebuild may have changed. It runs before the first call with each identity.
         is_neighbour: Whether another cluster, given by its digest, may use the service too.
     """
 
-    service: str
-    identity: ClusterIdentity
-    refresh: Callable[[], Awaitable[None]] | None = None
-    is_neighbour: Callable[[str], Awaitable[bool]] | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        service: str,
+        identity: ClusterIdentity,
+        refresh: Callable[[], Awaitable[None]] | None = None,
+        is_neighbour: Callable[[str], Awaitable[bool]] | None = None,
+    ) -> None:
+        self._service = service
+        self._identity = identity
+        self._refresh = refresh
+        self._is_neighbour = is_neighbour
         # For each identity that was admitted, what the service's own identity was then.
         self._admitted: dict[str, str] = {}
         self._refreshes: RequestBatcher[None, None] = RequestBatcher(
@@ -71,21 +74,21 @@ class IdentityGuard:
 
     async def _admit(self, call: GuardedCall) -> None:
         callers = call.headers().get(IDENTITY_HEADER)
-        if not callers or self._admitted.get(callers) == self.identity.text:
+        if not callers or self._admitted.get(callers) == self._identity.text:
             return
         await self._refreshes.answer(None)
-        own, cluster = self.identity.text, cluster_of(callers)
+        own, cluster = self._identity.text, cluster_of(callers)
         if own not in ("", callers) and not (
-            cluster != cluster_of(own) and self.is_neighbour and await self.is_neighbour(cluster)
+            cluster != cluster_of(own) and self._is_neighbour and await self._is_neighbour(cluster)
         ):
-            raise mismatch(self.service, own, callers)
+            raise mismatch(self._service, own, callers)
         if len(self._admitted) >= _REMEMBERED:
             self._admitted.clear()
         self._admitted[callers] = own
 
     async def _try_refresh(self, callers: Sequence[None]) -> Sequence[None]:
-        if self.refresh is not None:
+        if self._refresh is not None:
             with suppress(AquiferError, TimeoutError):
                 async with asyncio.timeout(_REFRESH_S):
-                    await self.refresh()
+                    await self._refresh()
         return callers

@@ -341,7 +341,9 @@ def _serve_trash(
     settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> SupervisedLoop:
     policy, clock, defaults = _trash_policy(settings), SystemClock(), _topic_defaults(settings)
-    store = SqlTrashStore(database, signal, policy, clock, current_trace_id, defaults)
+    store = SqlTrashStore(
+        database, signal, policy, clock=clock, trace_id=current_trace_id, defaults=defaults
+    )
     reservations = SqlReservations(
         database, signal, policy, defaults.max_partitions, clock, current_trace_id
     )

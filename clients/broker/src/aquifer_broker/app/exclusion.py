@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 from math import inf
 from typing import Final
 
@@ -29,7 +28,6 @@ _DISMISSAL_S: Final = 15.0
 _METADATA_VERSION: Final = 7
 
 
-@dataclass(kw_only=True, eq=False, repr=False)
 class Exclusion:
     """Decides when this broker refuses clients. The owner enters `loop`.
 
@@ -45,38 +43,44 @@ class Exclusion:
         is_active: Whether requests must be refused.
     """
 
-    node_id: int
-    view: ClusterView
-    servers: Collection[KafkaServer]
-    peer: Callable[[int, str], Peer]
-    is_lease_overdue: Callable[[float], bool]
-    has_homes: Callable[[], bool]
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        *,
+        node_id: int,
+        view: ClusterView,
+        servers: Collection[KafkaServer],
+        peer: Callable[[int, str], Peer],
+        is_lease_overdue: Callable[[float], bool],
+        has_homes: Callable[[], bool],
+    ) -> None:
+        self._node_id = node_id
+        self._view = view
+        self._servers = servers
+        self._peer = peer
+        self._is_lease_overdue = is_lease_overdue
+        self._has_homes = has_homes
         self.is_active = False
         self.loop = SupervisedLoop("exclusion", self._review, interval_s=_INTERVAL_S)
         self._is_unlisted = False
         self._silent: set[int] = set()
         self._silent_rounds = 0
         self._refuses_until_s = inf
-        self._last_of_rack = {
-            broker.rack: broker for broker in self.view.live_brokers(but=self.node_id)
-        }
-        self.view.on_change(self._remember_racks)
+        self._last_of_rack = {broker.rack: broker for broker in view.live_brokers(but=node_id)}
+        view.on_change(self._remember_racks)
 
     def _remember_racks(self, change: ClusterChange) -> None:
         if change.brokers_changed:
-            others = self.view.live_brokers(but=self.node_id)
+            others = self._view.live_brokers(but=self._node_id)
             self._last_of_rack |= {broker.rack: broker for broker in others}
 
     async def _review(self) -> None:
-        if not self.is_lease_overdue(0.5):
+        if not self._is_lease_overdue(0.5):
             self._is_unlisted, self._silent_rounds = False, 0
         elif not self._is_unlisted:
             await self._ask_witnesses()
         now_s = asyncio.get_running_loop().time()
         is_cut_off = self._is_unlisted or self._silent_rounds >= _SILENT_ROUNDS
-        if not (is_cut_off and self.is_lease_overdue(1.0)):
+        if not (is_cut_off and self._is_lease_overdue(1.0)):
             self.is_active, self._refuses_until_s = False, inf
         elif not self._is_unlisted and now_s >= self._refuses_until_s:
             self.is_active = False
@@ -87,12 +91,12 @@ class Exclusion:
         """Closes the clients' connections, unless no other broker could serve any of this one's partitions."""
         isrs = {
             info.isr
-            for topic in self.view.topics.values()
+            for topic in self._view.topics.values()
             if kind_of(topic.configs).is_replicated
             for info in topic.partitions
-            if info.leader == self.node_id
+            if info.leader == self._node_id
         }
-        if isrs == {(self.node_id,)} and not self.has_homes():
+        if isrs == {(self._node_id,)} and not self._has_homes():
             return
         self.is_active = True
         if any(map(self._silent.isdisjoint, isrs)):
@@ -102,16 +106,16 @@ class Exclusion:
             silent_brokers=sorted(self._silent),
             remedy="restore this broker's path to the metadata service",
         )
-        for server in self.servers:
+        for server in self._servers:
             for connection in server.client_connections():
                 connection.abort()  # Its requests may be waiting for what is cut off.
 
     async def _ask_witnesses(self) -> None:
         """Asks a few other brokers. The round is silent if all of other racks are or, without such brokers, if most are."""
-        witnesses = rack_alternated(self.view.live_brokers(but=self.node_id))[:_WITNESSES]
+        witnesses = rack_alternated(self._view.live_brokers(but=self._node_id))[:_WITNESSES]
         self._silent = set()
         await asyncio.gather(*(self._ask(broker.broker_id) for broker in witnesses))
-        own = self.view.brokers.get(self.node_id)
+        own = self._view.brokers.get(self._node_id)
         distant = {broker.broker_id for broker in witnesses if own and broker.rack != own.rack}
         is_silent = distant <= self._silent if distant else 2 * len(self._silent) > len(witnesses)
         if not (distant or is_silent):
@@ -123,7 +127,7 @@ class Exclusion:
     async def _ask(self, broker_id: int) -> None:
         try:
             async with asyncio.timeout(_ANSWER_S):
-                response = await self.peer(broker_id, "exclusion").request(
+                response = await self._peer(broker_id, "exclusion").request(
                     ApiKey.METADATA, _METADATA_VERSION, {"topics": ()}
                 )
         except (UnavailableError, TimeoutError) as error:
@@ -131,7 +135,7 @@ class Exclusion:
                 self._silent.add(broker_id)
             return
         listed = [broker.node_id for broker in response.brokers]
-        if response.cluster_id == self.view.cluster_id and self.node_id not in listed:
+        if response.cluster_id == self._view.cluster_id and self._node_id not in listed:
             self._is_unlisted = True
 
 

@@ -8,7 +8,7 @@ commit wins. A group that moves more often than every two checks keeps its offse
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import structlog
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets
@@ -27,7 +27,6 @@ from aquifer_broker.coordination.offsets.writes import CoordinatedOffsets
 logger = structlog.get_logger(__name__)
 
 
-@dataclass(kw_only=True, eq=False, repr=False)
 class OffsetCleanup:
     """One pass over the groups that this broker coordinates, to be repeated by a supervised loop.
 
@@ -35,17 +34,24 @@ class OffsetCleanup:
     `rejoin_s`: its previous coordinator may have had members that it did not store.
     """
 
-    groups: GroupCoordinator
-    metadata: ClusterMetadata
-    view: ClusterView
-    clock: Clock
-    retention_ms: int
-    rejoin_s: float
-
-    def __post_init__(self) -> None:
-        self._writes = CoordinatedOffsets(offsets=self.metadata, view=self.view)
+    def __init__(
+        self,
+        *,
+        groups: GroupCoordinator,
+        metadata: ClusterMetadata,
+        view: ClusterView,
+        clock: Clock,
+        retention_ms: int,
+        rejoin_s: float,
+    ) -> None:
+        self._groups = groups
+        self._metadata = metadata
+        self._clock = clock
+        self._retention_ms = retention_ms
+        self._rejoin_s = rejoin_s
+        self._writes = CoordinatedOffsets(offsets=metadata, view=view)
         self._here_since_s: dict[str, float] = {}
-        self.groups.on_moved(self._note_moved)
+        groups.on_moved(self._note_moved)
 
     async def run(self) -> None:
         """Runs one pass. It costs three listings, and further calls only for groups that it changes.
@@ -53,15 +59,17 @@ class OffsetCleanup:
         Raises:
             UnavailableError, TimeoutError: the metadata service does not respond; the next run continues.
         """
-        if not (time_ms := expiry_time_ms(self.clock)):
+        if not (time_ms := expiry_time_ms(self._clock)):
             return  # The clock has not been compared yet.
-        with_offsets = set(await self.metadata.list_groups())
-        stored = await self.metadata.group_states.group_ids()
+        with_offsets = set(await self._metadata.list_groups())
+        stored = await self._metadata.group_states.group_ids()
         await self._note_present(
-            {*with_offsets, *stored, *(group.group_id for group in self.groups.groups())}
+            {*with_offsets, *stored, *(group.group_id for group in self._groups.groups())}
         )
         due: dict[str, list[DueOffsets]] = defaultdict(list)
-        async for offsets in in_turns(await self.metadata.due_offsets(time_ms, self.retention_ms)):
+        async for offsets in in_turns(
+            await self._metadata.due_offsets(time_ms, self._retention_ms)
+        ):
             due[offsets.group_id].append(offsets)
         async for group_id in in_turns(tuple(self._here_since_s)):
             with suppress(GroupRefusedError, GroupLimitError):
@@ -71,13 +79,13 @@ class OffsetCleanup:
 
     async def _expire(self, group_id: str, due: Sequence[DueOffsets]) -> bool:
         """Expires a group's due offsets, and returns whether any were deleted. Nothing is awaited between the decision and its request."""
-        coordination = self.groups.coordination(group_id)
+        coordination = self._groups.coordination(group_id)
         expiry = plan_expiry(
-            await self.groups.usage(group_id),
+            await self._groups.usage(group_id),
             due,
-            retention_ms=self.retention_ms,
-            expiry_time_ms=expiry_time_ms(self.clock),
-            now_ms=self.clock.now_ms(),
+            retention_ms=self._retention_ms,
+            expiry_time_ms=expiry_time_ms(self._clock),
+            now_ms=self._clock.now_ms(),
         )
         if self._expects_members(group_id):
             expiry = replace(expiry, topics=())
@@ -90,31 +98,31 @@ class OffsetCleanup:
         return deleted > 0
 
     async def _delete_if_unused(self, group_id: str) -> None:
-        usage = await self.groups.usage(group_id)
+        usage = await self._groups.usage(group_id)
         if usage and (not usage.is_empty or usage.kind == GroupType.SHARE):
             return
         if self._expects_members(group_id):
             return
-        async with self.groups.writing(group_id):
+        async with self._groups.writing(group_id):
             # Pending offsets first: a transaction that ends meanwhile makes them committed ones.
-            pending = await self.metadata.transactions.pending_offsets(group_id)
-            if not pending and not await self.metadata.has_offsets(group_id):
-                await self.groups.delete_empty(group_id)
+            pending = await self._metadata.transactions.pending_offsets(group_id)
+            if not pending and not await self._metadata.has_offsets(group_id):
+                await self._groups.delete_empty(group_id)
 
     def _expects_members(self, group_id: str) -> bool:
         """Whether the group has just moved here, or a member has been told its id and will join with it."""
         since_s = self._here_since_s.get(group_id)
-        if since_s is None or self.clock.monotonic_s() - since_s < self.rejoin_s:
+        if since_s is None or self._clock.monotonic_s() - since_s < self._rejoin_s:
             return True
-        classic = self.groups.get(group_id)
+        classic = self._groups.get(group_id)
         return classic is not None and bool(classic.members.pending)
 
     async def _note_present(self, group_ids: set[str]) -> None:
         for group_id in self._here_since_s.keys() - group_ids:
             del self._here_since_s[group_id]
         async for group_id in in_turns(sorted(group_ids)):
-            if not self.groups.refusal(group_id):
-                self._here_since_s.setdefault(group_id, self.clock.monotonic_s())
+            if not self._groups.refusal(group_id):
+                self._here_since_s.setdefault(group_id, self._clock.monotonic_s())
 
     def _note_moved(self, moved: Moved) -> None:
         for group_id in tuple(filter(moved, self._here_since_s)):

@@ -45,19 +45,26 @@ class LogManagerSettings:
     cleaner: CleanerSettings = field(default_factory=CleanerSettings)
 
 
-@dataclass(kw_only=True, eq=False, repr=False)
 class LogMaintenance:
     """Supervised loops over the open logs while the context is open, without the idle ones in the trash. A failing log does not block the others."""
 
-    logs: Callable[[], Collection[PartitionLog]]
-    find: Callable[[TopicIdPartition], PartitionLog | None]
-    tails: Callable[[], Collection[Log]]
-    dirs: LogDirSet
-    cleaner: FileCleaner
-    settings: LogManagerSettings
-    trash: TrashKeeper | None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        *,
+        logs: Callable[[], Collection[PartitionLog]],
+        find: Callable[[TopicIdPartition], PartitionLog | None],
+        tails: Callable[[], Collection[Log]],
+        dirs: LogDirSet,
+        cleaner: FileCleaner,
+        settings: LogManagerSettings,
+        trash: TrashKeeper | None,
+    ) -> None:
+        self._logs = logs
+        self._find = find
+        self._tails = tails
+        self._dirs = dirs
+        self._settings = settings
+        self._trash = trash
         self._rolled: set[TopicIdPartition] = set()
         self._listeners: list[Callable[[TopicIdPartition], None]] = []
         self._flush_loop = SupervisedLoop(
@@ -73,24 +80,24 @@ class LogMaintenance:
             SupervisedLoop(
                 "log_retention",
                 self.run_retention,
-                interval_s=self.settings.retention_check_interval_ms / 1000,
+                interval_s=settings.retention_check_interval_ms / 1000,
             ),
             SupervisedLoop(
                 "log_checkpoints",
                 self.write_checkpoints,
-                interval_s=self.settings.checkpoint_interval_ms / 1000,
+                interval_s=settings.checkpoint_interval_ms / 1000,
             ),
-            SupervisedLoop("log_cleaner", self.cleaner.remove_due, interval_s=_CLEAN_INTERVAL_S),
+            SupervisedLoop("log_cleaner", cleaner.remove_due, interval_s=_CLEAN_INTERVAL_S),
         ]
         self._compaction_loop = SupervisedLoop(
             "log_compaction",
             self.run_compaction,
-            interval_s=max(10, self.settings.cleaner.backoff_ms) / 1000,
+            interval_s=max(10, settings.cleaner.backoff_ms) / 1000,
         )
-        if self.settings.cleaner.enable:
+        if settings.cleaner.enable:
             self._loops.append(self._compaction_loop)
-        if self.settings.flush_scheduler_interval_ms < _NO_FLUSH_INTERVAL_MS:
-            interval_s = self.settings.flush_scheduler_interval_ms / 1000
+        if settings.flush_scheduler_interval_ms < _NO_FLUSH_INTERVAL_MS:
+            interval_s = settings.flush_scheduler_interval_ms / 1000
             self._loops.append(
                 SupervisedLoop("log_flush_by_time", self.flush_due, interval_s=interval_s)
             )
@@ -121,7 +128,7 @@ class LogMaintenance:
     async def flush_rolled(self) -> None:
         """Flushes the segments rolled since the last run, and notifies the listeners."""
         rolled, self._rolled = self._rolled, set()
-        logs = [log for log in map(self.find, rolled) if log is not None]
+        logs = [log for log in map(self._find, rolled) if log is not None]
         slots = asyncio.Semaphore(_FLUSHED_AT_ONCE)
 
         async def flush(log: PartitionLog) -> None:
@@ -138,14 +145,14 @@ class LogMaintenance:
 
     async def flush_due(self) -> None:
         """Flushes logs whose `flush.ms` has elapsed."""
-        in_trash = self.trash.busy_logs() if self.trash else ()
-        for log in (*self.logs(), *in_trash):
+        in_trash = self._trash.busy_logs() if self._trash else ()
+        for log in (*self._logs(), *in_trash):
             await self._attempt(log, log.flush_if_due)
 
     async def run_retention(self) -> int:
         """Runs one retention pass over every log, and returns the number of deleted segments."""
-        deleted, in_trash = 0, self.trash.busy_logs(settle=True) if self.trash else ()
-        for log in (*self.logs(), *in_trash, *self.tails()):
+        deleted, in_trash = 0, self._trash.busy_logs(settle=True) if self._trash else ()
+        for log in (*self._logs(), *in_trash, *self._tails()):
             try:
                 deleted += await log.apply_local_retention()
             except AquiferError as error:
@@ -156,27 +163,27 @@ class LogMaintenance:
 
     async def expire_producers(self) -> None:
         """Removes the state of inactive producers from every log."""
-        for log in (*self.logs(), *self.tails()):
-            log.remove_expired_producers(self.settings.producer_id_expiration_ms)
+        for log in (*self._logs(), *self._tails()):
+            log.remove_expired_producers(self._settings.producer_id_expiration_ms)
             await asyncio.sleep(0)
 
     async def run_compaction(self) -> None:
         """Gives each compacted log a round if one is due, and runs again at once if any was."""
-        for log in self.logs():
+        for log in self._logs():
             if log.config.compact:
-                if await log.compact(self.settings.cleaner):
+                if await log.compact(self._settings.cleaner):
                     self._compaction_loop.wake()
                 await asyncio.sleep(0)
 
     async def write_checkpoints(self) -> None:
         """Writes recovery points, log start offsets and high watermarks of every online dir."""
-        for log_dir in self.dirs.online:
-            here = [log for log in self.logs() if log.directory.parent == log_dir.path]
+        for log_dir in self._dirs.online:
+            here = [log for log in self._logs() if log.directory.parent == log_dir.path]
             with log_dir.guard:
                 log_dir.checkpoints.take(here)
                 await on_disk(log_dir.checkpoints.save)
-        if self.trash:
-            await self.trash.write_checkpoints()
+        if self._trash:
+            await self._trash.write_checkpoints()
 
     async def _attempt(self, log: PartitionLog, action: Callable[[], Awaitable[None]]) -> bool:
         try:

@@ -7,7 +7,6 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
-from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final, Protocol, cast
 
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
@@ -185,7 +184,6 @@ class _Lane:
         )
 
 
-@dataclass(eq=False, repr=False)
 class PeerClient(AbstractAsyncContextManager["PeerClient"]):
     """Connections to the inter-broker listeners of the cluster; leaving the context closes them.
 
@@ -194,21 +192,29 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
     `log_in` authenticates a connection and returns the session's lifetime in ms, or 0.
     """
 
-    view: ClusterView
-    _: KW_ONLY
-    client_id: str
-    timeout_s: float
-    max_response_bytes: int
-    endpoint_of: Callable[[BrokerInfo], Endpoint | None]
-    log_in: Callable[[SendRequest], Awaitable[int]]
-    tls: Callable[[], ssl.SSLContext] | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        view: ClusterView,
+        *,
+        client_id: str,
+        timeout_s: float,
+        max_response_bytes: int,
+        endpoint_of: Callable[[BrokerInfo], Endpoint | None],
+        log_in: Callable[[SendRequest], Awaitable[int]],
+        tls: Callable[[], ssl.SSLContext] | None = None,
+    ) -> None:
+        self._view = view
+        self._max_response_bytes = max_response_bytes
+        self.endpoint_of = endpoint_of
+        self.client_id = client_id
+        self.timeout_s = timeout_s
+        self.log_in = log_in
+        self._tls = tls
         self.asked_s: dict[int, float] = {}
         """By broker, the time of the first request since its last response. `watch_brokers` takes the old ones."""
         self._lanes: dict[tuple[int, str], _Lane] = {}
         self._registrations = self._current_registrations()
-        self.view.on_change(self._drop_stale_connections)
+        view.on_change(self._drop_stale_connections)
 
     async def __aexit__(self, *exc: object) -> None:
         for lane in self._lanes.values():
@@ -226,17 +232,17 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
         Raises:
             ConnectionError: The broker has no inter-broker listener, or it cannot be reached.
         """
-        broker = self.view.brokers.get(broker_id)
+        broker = self._view.brokers.get(broker_id)
         endpoint = self.endpoint_of(broker) if broker is not None else None
         if endpoint is None:
             raise ConnectionError("it has registered no inter-broker listener; start or upgrade it")
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 _, connection = await asyncio.get_running_loop().create_connection(
-                    lambda: _Connection(self.max_response_bytes),
+                    lambda: _Connection(self._max_response_bytes),
                     endpoint.host,
                     endpoint.port,
-                    ssl=self.tls() if self.tls is not None else None,
+                    ssl=self._tls() if self._tls is not None else None,
                 )
         except OSError as error:
             raise ConnectionError(
@@ -246,7 +252,7 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
 
     def _current_registrations(self) -> dict[int, tuple[int, bool]]:
         return {
-            key: (broker.broker_epoch, broker.alive) for key, broker in self.view.brokers.items()
+            key: (broker.broker_epoch, broker.alive) for key, broker in self._view.brokers.items()
         }
 
     def _drop_stale_connections(self, change: ClusterChange) -> None:

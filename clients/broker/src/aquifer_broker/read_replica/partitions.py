@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import Collection, Iterator
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from typing import Final
 
 import structlog
@@ -49,21 +49,29 @@ class _OpenPartition:
     checked_s: float
 
 
-@dataclass(eq=False, repr=False)
 class SourcePartitions:
     """The open partitions; closed ones cost nothing here or at the source. The owner enters `loop` and calls `close`."""
 
-    partitions: HostedPartitions
-    _: KW_ONLY
-    node_id: int
-    view: ClusterView
-    source: SourceClient
-    own: ReadReplicaClient
-    ends: TieredEnds
-    log_ends: SourceLogEnds
-    clock: Clock
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        partitions: HostedPartitions,
+        *,
+        node_id: int,
+        view: ClusterView,
+        source: SourceClient,
+        own: ReadReplicaClient,
+        ends: TieredEnds,
+        log_ends: SourceLogEnds,
+        clock: Clock,
+    ) -> None:
+        self._partitions = partitions
+        self._node_id = node_id
+        self._view = view
+        self._source = source
+        self._own = own
+        self._ends = ends
+        self._log_ends = log_ends
+        self._clock = clock
         self._open: dict[TopicIdPartition, _OpenPartition] = {}
         self._loads: dict[TopicIdPartition, asyncio.Task[None]] = {}
         self._changed: set[TopicIdPartition] = set()
@@ -72,7 +80,7 @@ class SourcePartitions:
         self._closed: dict[KafkaUuid, dict[int, int | None]] = {}
         self._load_slots = asyncio.Semaphore(_CONCURRENT_LOADS)
         self._ranges: RequestBatcher[TopicIdPartition, SourceRange] = RequestBatcher(
-            self.source.ranges, most_together=SOURCE_RANGES.most
+            source.ranges, most_together=SOURCE_RANGES.most
         )
         self.loop = SupervisedLoop(
             "source partitions", self._refresh, interval_s=POLL_S, backoff_max_s=2 * POLL_S
@@ -93,7 +101,7 @@ class SourcePartitions:
 
     def losses(self) -> Iterator[Finding]:
         """Yields the lost segments that loads and consumers have met, and the open partitions' recorded losses."""
-        yield from self.ends.damaged.findings()
+        yield from self._ends.damaged.findings()
         for tip, opened in self._open.items():
             log = opened.hosted.log
             if failure := log.losses.unreadable(log.log_start_offset):
@@ -101,14 +109,14 @@ class SourcePartitions:
             yield from recorded_losses(tip, opened.source_range)
 
     def _is_served_here(self, tip: TopicIdPartition) -> bool:
-        topic = self.view.topic_by_id(tip.topic_id)
+        topic = self._view.topic_by_id(tip.topic_id)
         info = topic.partition(tip.partition) if topic else None
-        return info is not None and info.leader == self.node_id
+        return info is not None and info.leader == self._node_id
 
     def _hosted(self, tip: TopicIdPartition) -> _OpenPartition | None:
         """Returns an open partition, or None if it is closed or its topic was removed."""
         opened = self._open.get(tip)
-        is_hosted = opened and opened.hosted is self.partitions.get(tip.topic, tip.partition)
+        is_hosted = opened and opened.hosted is self._partitions.get(tip.topic, tip.partition)
         return opened if is_hosted else None
 
     async def _refresh(self) -> None:
@@ -123,27 +131,27 @@ class SourcePartitions:
                     _suspend(opened)
                     self._changed.add(tip)
             raise
-        for tip in self.ends.damaged.due(self._is_served_here):
+        for tip in self._ends.damaged.due(self._is_served_here):
             self._load(tip, None)
 
     async def _note_changes(self) -> None:
         """Notes the partitions whose range may have changed, including those that are being opened."""
         changed = None
         if len(self._open) > _MAX_POLLED_DIRECTLY:
-            self._cursor, changed = await self.source.changes(self._cursor)
+            self._cursor, changed = await self._source.changes(self._cursor)
         else:
             self._cursor = 0
         if changed is None:
             self._changed.update(self._open, self._loads)
         for topic_id, number in changed or ():
-            if topic := self.view.topic_by_id(topic_id):
+            if topic := self._view.topic_by_id(topic_id):
                 self._changed.add(topic.id_of(number))
         self._changed = {tip for tip in self._changed if tip in self._open or tip in self._loads}
 
     async def _follow_changed(self) -> None:
         polled = [(tip, self._open[tip]) for tip in self._changed if tip in self._open]
         loading = set(self._loads)
-        ranges = await self.source.ranges([tip for tip, _ in polled], retry=False)
+        ranges = await self._source.ranges([tip for tip, _ in polled], retry=False)
         for (tip, opened), tiered in zip(polled, ranges, strict=True):
             if _may_give_up(tiered, opened.source_range):
                 # Given-up records must not wait for the store, which a load needs.
@@ -173,7 +181,7 @@ class SourcePartitions:
             if now_s - opened.read_s > _IDLE_S or not (
                 self._hosted(tip) and self._is_served_here(tip)
             ):
-                self.partitions.discard_followed(opened.hosted, reopen=False)
+                self._partitions.discard_followed(opened.hosted, reopen=False)
                 del self._open[tip]
                 hosted = opened.hosted
                 is_checked = hosted.leader_epoch >= hosted.epoch_floor
@@ -182,7 +190,7 @@ class SourcePartitions:
             elif now_s - opened.checked_s > _RECHECK_S:
                 self._changed.add(tip)
         for topic_id in tuple(self._closed):
-            if self.view.topic_by_id(topic_id) is None:
+            if self._view.topic_by_id(topic_id) is None:
                 del self._closed[topic_id]
 
     async def _raise_epochs(self) -> None:
@@ -192,7 +200,7 @@ class SourcePartitions:
             if opened.hosted.leader_epoch < opened.hosted.epoch_floor
         ]
         if floors:
-            await self.own.alter(self.view.broker_epoch, floors=floors)
+            await self._own.alter(self._view.broker_epoch, floors=floors)
 
     def _load(self, tip: TopicIdPartition, tiered: SourceRange | None) -> asyncio.Task[None]:
         if (task := self._loads.get(tip)) is None:
@@ -210,12 +218,12 @@ class SourcePartitions:
                 if not tiered.is_known:
                     return
                 opened = self._hosted(tip)
-                is_whole = tip not in self.ends.damaged
+                is_whole = tip not in self._ends.damaged
                 if opened is not None and is_whole and _has_same_end(tiered, opened.source_range):
                     end = opened.end
                 else:
                     async with self._load_slots:
-                        end = await self.ends.read(tip, tiered)
+                        end = await self._ends.read(tip, tiered)
         except (AquiferError, TimeoutError) as error:
             logger.warning("source_partition_not_read", partition=str(tip), error=repr(error))
             self._changed.add(tip)
@@ -224,18 +232,18 @@ class SourcePartitions:
 
     def _apply(self, tip: TopicIdPartition, tiered: SourceRange, end: TieredEnd) -> None:
         if (opened := self._hosted(tip)) is None:
-            hosted = self.partitions.host_read_only(RemoteOnlyLog(tip, self.clock))
+            hosted = self._partitions.host_read_only(RemoteOnlyLog(tip, self._clock))
             if hosted is None:
                 return
             hosted.checked_epoch = self._closed.get(tip.topic_id, {}).pop(tip.partition, None)
-            self.log_ends.watch(hosted)
+            self._log_ends.watch(hosted)
             now_s = time.monotonic()
             opened = self._open[tip] = _OpenPartition(hosted, tiered, end, now_s, now_s)
         opened.source_range, opened.end = tiered, end
         hosted = opened.hosted
         hosted.log.losses.gaps = lambda: tiered.gaps
         hosted.follow(tiered, end)
-        self.partitions.reconsider(hosted)
+        self._partitions.reconsider(hosted)
         if hosted.leader_epoch < hosted.epoch_floor:
             self.loop.wake()
 

@@ -4,7 +4,6 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.read_replica import SourceRange
@@ -49,23 +48,32 @@ class _UnusableError(Exception):
     """Nothing can be read. The arguments are the cause and the remedy."""
 
 
-@dataclass(kw_only=True, eq=False, repr=False)
 class SourceProbe:
     """Reads the newest segment of up to three partitions. It keeps to them, so the source answers from its caches.
 
     `partitions` lists the replica's, and `is_known` tests for one of them. `check_storage` raises unless a storage service is ready.
     """
 
-    broker: str
-    partitions: Callable[[], Sequence[TopicIdPartition]]
-    is_known: Callable[[TopicIdPartition], bool]
-    ranges: Callable[[Sequence[TopicIdPartition]], Awaitable[Sequence[SourceRange]]]
-    check_storage: Callable[[], Awaitable[None]]
-    manager: ManagerClient
-    metadata: RemoteLogMetadataManager
-    storage: RemoteStorageManager
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        *,
+        broker: str,
+        partitions: Callable[[], Sequence[TopicIdPartition]],
+        is_known: Callable[[TopicIdPartition], bool],
+        ranges: Callable[[Sequence[TopicIdPartition]], Awaitable[Sequence[SourceRange]]],
+        check_storage: Callable[[], Awaitable[None]],
+        manager: ManagerClient,
+        metadata: RemoteLogMetadataManager,
+        storage: RemoteStorageManager,
+    ) -> None:
+        self._broker = broker
+        self._partitions = partitions
+        self._is_known = is_known
+        self._ranges = ranges
+        self._check_storage = check_storage
+        self._manager = manager
+        self._metadata = metadata
+        self._storage = storage
         self._sample: list[TopicIdPartition] = []
         self._unsearched: deque[TopicIdPartition] = deque()
 
@@ -75,8 +83,8 @@ class SourceProbe:
             return await self._read_sample()
         except _UnusableError as error:
             cause, remedy = error.args
-            cause = f"{self.broker} cannot read the source's records: {cause}"
-            return [FindingCode.SOURCE_UNAVAILABLE.found(self.broker, cause, remedy)]
+            cause = f"{self._broker} cannot read the source's records: {cause}"
+            return [FindingCode.SOURCE_UNAVAILABLE.found(self._broker, cause, remedy)]
 
     async def _read_sample(self) -> list[Finding]:
         losses: list[tuple[TopicIdPartition, int, AquiferError]] = []
@@ -97,7 +105,7 @@ class SourceProbe:
                 has_read = await self._loss_of(oldest) is None
         # Cached segments stay readable while the store is not.
         with _asking(_STORAGE):
-            await self.check_storage()
+            await self._check_storage()
         if losses and not has_read:
             # If only these partitions are lost, another sample will show it.
             self._sample = self._sample[:1]
@@ -119,12 +127,12 @@ class SourceProbe:
         """
         tips = self._sample
         if len(tips) < _SAMPLED_PARTITIONS:
-            unsearched = self._unsearched = self._unsearched or deque(self.partitions())
+            unsearched = self._unsearched = self._unsearched or deque(self._partitions())
             count = min(len(unsearched), _SEARCHED_PARTITIONS)
             tips = [*tips, *(unsearched.popleft() for _ in range(count))]
-        tips = list(filter(self.is_known, dict.fromkeys(tips)))
+        tips = list(filter(self._is_known, dict.fromkeys(tips)))
         with _asking(_METADATA):
-            extents = await self.ranges(tips)
+            extents = await self._ranges(tips)
         tiered = [item for item in zip(tips, extents, strict=True) if _has_records(item[1])]
         found = [(tip, extent) for tip, extent in tiered if extent.is_known]
         if tiered and not found:
@@ -157,7 +165,7 @@ class SourceProbe:
         )
         with _asking(_MANAGER):
             try:
-                return (await self.manager.plan_fetch(request, _DEADLINE_S, fresh=fresh)).segment
+                return (await self._manager.plan_fetch(request, _DEADLINE_S, fresh=fresh)).segment
             except (OffsetOutOfRangeError, QuotaExceededError):
                 return None
 
@@ -165,7 +173,7 @@ class SourceProbe:
         with _asking(_METADATA):
             async with (
                 asyncio.timeout(_DEADLINE_S),
-                closing(self.metadata.list_remote_log_segments(tip)) as listing,
+                closing(self._metadata.list_remote_log_segments(tip)) as listing,
             ):
                 async for segment in listing:
                     if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
@@ -174,7 +182,7 @@ class SourceProbe:
 
     async def _loss_of(self, segment: RemoteLogSegmentMetadata) -> AquiferError | None:
         """Has storage decode a segment's last chunk. No batch fits in one byte, so nothing is sent."""
-        records = self.storage.fetch_records(segment, segment.end_offset, 1, min_one_batch=False)
+        records = self._storage.fetch_records(segment, segment.end_offset, 1, min_one_batch=False)
         with _asking(_STORAGE):
             try:
                 async with asyncio.timeout(_DEADLINE_S), closing(records):

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import SourceRange
@@ -64,7 +63,6 @@ class TieredEnds:
         return damage.end
 
 
-@dataclass(eq=False, repr=False)
 class _Load:
     """One reading of a tiered end.
 
@@ -73,24 +71,31 @@ class _Load:
         is_unlisted: Metadata has no segment with the last offset.
     """
 
-    metadata: RemoteLogMetadataManager
-    storage: RemoteStorageManager
-    tip: TopicIdPartition
-    extent: SourceRange
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        metadata: RemoteLogMetadataManager,
+        storage: RemoteStorageManager,
+        tip: TopicIdPartition,
+        extent: SourceRange,
+    ) -> None:
+        self._metadata = metadata
+        self._storage = storage
+        self._tip = tip
+        self._extent = extent
         self._listing: Sequence[RemoteLogSegmentMetadata] | None = None
         self.loss: tuple[int, str] | None = None
         self.is_unlisted = False
 
     async def run(self) -> TieredEnd | None:
         """Returns the tiered end; None if a loss leaves the lineage or all transactions unknown."""
-        extent = self.extent
+        extent = self._extent
         start, end = extent.start_offset, extent.end_offset
         following = [LeaderEpochEntry(extent.next_epoch, end)] if extent.next_epoch >= 0 else []
         if end <= start:
             return TieredEnd(end, end, following)
-        last = await self.metadata.remote_log_segment_metadata(self.tip, extent.last_epoch, end - 1)
+        last = await self._metadata.remote_log_segment_metadata(
+            self._tip, extent.last_epoch, end - 1
+        )
         epochs = stable_offset = None
         if last is None:
             self.loss, self.is_unlisted = (end - 1, "the source has no segment with it"), True
@@ -110,7 +115,7 @@ class _Load:
 
     async def _segments(self) -> Sequence[RemoteLogSegmentMetadata]:
         if self._listing is None:
-            self._listing = (await remote_part.find_remote_part(self.metadata, self.tip)).finished
+            self._listing = (await remote_part.find_remote_part(self._metadata, self._tip)).finished
         return self._listing
 
     async def _stored_lineage(
@@ -118,14 +123,14 @@ class _Load:
     ) -> Sequence[LeaderEpochEntry] | None:
         try:
             return await remote_part.fetch_lineage(
-                self.metadata, self.storage, segment, self.extent.start_offset
+                self._metadata, self._storage, segment, self._extent.start_offset
             )
         except AquiferError as error:
             self._note_loss(segment, error)
             return None
 
     async def _derived_lineage(self) -> Sequence[LeaderEpochEntry] | None:
-        extent, segments = self.extent, await self._segments()
+        extent, segments = self._extent, await self._segments()
         lineage, is_whole = listed_lineage(segments, extent.last_epoch, extent.end_offset)
         oldest = lineage[0]
         if is_whole or oldest.start_offset <= extent.start_offset:
@@ -140,7 +145,7 @@ class _Load:
 
     async def _earlier_stable_offset(self, lineage: LeaderEpochCache) -> int | None:
         """Returns the lower bound that the newest readable snapshot gives; None if segments are lost and none is readable."""
-        start, end = self.extent.start_offset, self.extent.end_offset
+        start, end = self._extent.start_offset, self._extent.end_offset
         earlier = [
             segment
             for segment in await self._segments()
@@ -153,14 +158,14 @@ class _Load:
         # A log that ends at its start would look empty to read_committed consumers.
         is_given_up = any(
             gap.accepted and gap.start_offset <= start and end <= gap.end_offset
-            for gap in self.extent.gaps
+            for gap in self._extent.gaps
         )
         return start if self.loss is None or is_given_up else None
 
     async def _stable_offset(self, segment: RemoteLogSegmentMetadata) -> int | None:
         """Returns the last stable offset of a log that ends with this segment; None without a valid snapshot."""
         try:
-            snapshot = await remote_part.fetch_producer_snapshot(self.storage, segment)
+            snapshot = await remote_part.fetch_producer_snapshot(self._storage, segment)
         except AquiferError as error:
             self._note_loss(segment, error)
             return None
@@ -181,7 +186,7 @@ class _Load:
         """Records a segment's loss. Any other error, such as an outage, is raised."""
         if not is_loss(error):
             raise error
-        offset = max(segment.start_offset, self.extent.start_offset)
+        offset = max(segment.start_offset, self._extent.start_offset)
         if self.loss is None or offset < self.loss[0]:
             self.loss = offset, error.message
 

@@ -9,7 +9,7 @@ import random
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from enum import Enum
 from typing import Annotated, Final
 
@@ -52,7 +52,6 @@ class Intent(Enum):
     LEAVING = b"leaving"
 
 
-@dataclass(eq=False, repr=False)
 class Departure:
     """Decides when this broker may leave its ISRs.
 
@@ -60,13 +59,18 @@ class Departure:
     two that decide at once, at least one knows of the other.
     """
 
-    settings: DepartureSettings
-    _: KW_ONLY
-    view: ClusterView
-    partitions: HostedPartitions
-    peer: Callable[[int, str], Peer]
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        settings: DepartureSettings,
+        *,
+        view: ClusterView,
+        partitions: HostedPartitions,
+        peer: Callable[[int, str], Peer],
+    ) -> None:
+        self._settings = settings
+        self._view = view
+        self._partitions = partitions
+        self._peer = peer
         self.intent = Intent.RUNNING
 
     async def describe_intent(self, _sender: int, _payload: memoryview) -> bytes:
@@ -76,10 +80,14 @@ class Departure:
     async def wait(self, skip_grace: asyncio.Event) -> None:
         """Returns when the ISRs can spare this broker, no other keeps running, time is up, or `skip_grace` is set."""
         self.intent = Intent.LEAVING
-        if not self.settings.max_wait_ms or skip_grace.is_set() or not self._endangered(staying=()):
+        if (
+            not self._settings.max_wait_ms
+            or skip_grace.is_set()
+            or not self._endangered(staying=())
+        ):
             return
         last_company_s = time.monotonic()
-        deadline_s = last_company_s + self.settings.max_wait_ms / 1000
+        deadline_s = last_company_s + self._settings.max_wait_ms / 1000
         is_announced = False
         while True:
             intents = await self._ask_others()
@@ -101,7 +109,7 @@ class Departure:
                 is_announced = True
                 logger.warning(
                     "shutdown_waits_for_replicas",
-                    max_wait_ms=self.settings.max_wait_ms,
+                    max_wait_ms=self._settings.max_wait_ms,
                     remedy="bring those brokers back in sync, or repeat the signal to stop now",
                     **self._describe(endangered, staying),
                 )
@@ -115,8 +123,8 @@ class Departure:
         """The partitions that would fall below their minimum ISR. It leaves out those without a spare replica, for which no wait would help."""
         return [
             replica
-            for replica in self.partitions.replicas()
-            if self.settings.node_id in replica.info.isr
+            for replica in self._partitions.replicas()
+            if self._settings.node_id in replica.info.isr
             and replica.info.replication_factor > replica.min_isr
             and sum(member in staying for member in replica.info.isr) < replica.min_isr
         ]
@@ -133,14 +141,14 @@ class Departure:
             "examples": [
                 str(partition.topic_id_partition) for partition in endangered[:_LOGGED_PARTITIONS]
             ],
-            "awaited_brokers": sorted(awaited - {self.settings.node_id}),
+            "awaited_brokers": sorted(awaited - {self._settings.node_id}),
         }
 
     async def _ask_others(self) -> dict[int, Intent | None]:
         """The intents of the live brokers that can hold replicas; None for one that does not answer."""
         others = [
             broker
-            for broker in self.view.live_brokers(but=self.settings.node_id)
+            for broker in self._view.live_brokers(but=self._settings.node_id)
             if not broker.is_stateless
         ]
         intents = await asyncio.gather(*map(self._ask, others))
@@ -149,7 +157,7 @@ class Departure:
     async def _ask(self, broker: BrokerInfo) -> Intent | None:
         if DEPARTURE_FEATURE not in broker.features:
             return Intent.RUNNING
-        peer = self.peer(broker.broker_id, "departure")
+        peer = self._peer(broker.broker_id, "departure")
         try:
             async with asyncio.timeout(_ANSWER_S):
                 return Intent(bytes(await peer.call(RequestKind.DESCRIBE_INTENT, b"")))

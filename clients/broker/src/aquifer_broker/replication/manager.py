@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import KW_ONLY, dataclass
 from typing import Final, Self
 
 from aquifer_core.cluster_metadata.topology import MISSED_BROKER
@@ -32,7 +31,6 @@ from aquifer_broker.replication.throttle import ReplicationThrottle
 _CHECK_INTERVAL_S: Final = 1.0
 
 
-@dataclass(eq=False, repr=False)
 class ReplicaManager:
     """Assigns followed partitions to fetchers and checks the ISR of led ones, while the context is open.
 
@@ -42,19 +40,26 @@ class ReplicaManager:
         sessions: Serves the followers of the partitions led here.
     """
 
-    settings: ReplicationSettings
-    _: KW_ONLY
-    view: ClusterView
-    logs: LogManager
-    partitions: HostedPartitions
-    peer: Callable[[int, str], Peer]
-    bootstrap: RemoteBootstrap | None = None
-
-    def __post_init__(self) -> None:
-        self._leader_throttle = ReplicationThrottle("leader", self.settings.node_id, self.view)
-        self._follower_throttle = ReplicationThrottle("follower", self.settings.node_id, self.view)
+    def __init__(
+        self,
+        settings: ReplicationSettings,
+        *,
+        view: ClusterView,
+        logs: LogManager,
+        partitions: HostedPartitions,
+        peer: Callable[[int, str], Peer],
+        bootstrap: RemoteBootstrap | None = None,
+    ) -> None:
+        self._settings = settings
+        self._view = view
+        self._logs = logs
+        self._partitions = partitions
+        self._peer = peer
+        self._bootstrap = bootstrap
+        self._leader_throttle = ReplicationThrottle("leader", settings.node_id, view)
+        self._follower_throttle = ReplicationThrottle("follower", settings.node_id, view)
         self.sessions = FetchSessions(
-            self.partitions, self._leader_throttle, has_selector=bool(self.settings.selector)
+            partitions, self._leader_throttle, has_selector=bool(settings.selector)
         )
         self._fetchers: dict[int, ReplicaFetcher] = {}
         self._unstarted: list[ReplicaFetcher] = []
@@ -65,15 +70,15 @@ class ReplicaManager:
         self._loop = SupervisedLoop(
             "replica manager",
             self._check,
-            interval_s=min(_CHECK_INTERVAL_S, self.settings.max_lag_ms / 2000),
+            interval_s=min(_CHECK_INTERVAL_S, settings.max_lag_ms / 2000),
         )
         self._fetching = AsyncExitStack()
         self._running = AsyncExitStack()
-        self.reconfigure(self.settings)
+        self.reconfigure(settings)
 
     async def __aenter__(self) -> Self:
-        self.partitions.on_role_changed(self._assign)
-        for partition in self.partitions.replicas():
+        self._partitions.on_role_changed(self._assign)
+        for partition in self._partitions.replicas():
             self._assign(partition)
         self._running.enter_context(metrics.observing(self))
         await self._running.enter_async_context(self._fetching)
@@ -97,7 +102,7 @@ class ReplicaManager:
     async def find_local_start(self, _replica_id: int, payload: memoryview) -> bytes:
         """Handles `RequestKind.FIND_LOCAL_START`. The answer is empty unless this broker leads in the given epoch."""
         topic_id, partition, leader_epoch = LOCAL_START_REQUEST.unpack(payload)
-        leader = self.partitions.hosted_leader(KafkaUuid(topic_id), partition, leader_epoch)
+        leader = self._partitions.hosted_leader(KafkaUuid(topic_id), partition, leader_epoch)
         if not isinstance(leader, Replica):
             return b""
         offset = leader.log.local_log_start_offset
@@ -135,24 +140,24 @@ class ReplicaManager:
         cut_off = self._cut_off_followers()
         for partition in changed:
             partition.check_followers(cut_off)
-        if (lease := self.partitions.lease) is not None:
+        if (lease := self._partitions.lease) is not None:
             lease.review_withdrawal()
 
     def guard_withdrawals(self, lease: BrokerLease) -> None:
         """Delays each withdrawal until the followers that lack acknowledged records have them, or have left the ISR."""
-        self.partitions.lease = lease
+        self._partitions.lease = lease
         lease.may_withdraw = lambda: (
-            not any(map(Replica.unfit_successors, self.partitions.replicas()))
+            not any(map(Replica.unfit_successors, self._partitions.replicas()))
         )
 
     def _cut_off_followers(self) -> set[int]:
         """Returns the brokers that cannot reach this one and have withdrawn. Writes need not wait `replica.lag.time.max.ms` for them."""
-        own = self.view.brokers.get(self.settings.node_id)
+        own = self._view.brokers.get(self._settings.node_id)
         if own is None or own.is_withdrawn:
             return set()
         return {
             broker.broker_id
-            for broker in self.view.live_brokers()
+            for broker in self._view.live_brokers()
             if broker.is_withdrawn and str(own.broker_id) in broker.feature_values(MISSED_BROKER)
         }
 
@@ -173,14 +178,17 @@ class ReplicaManager:
 
     def _new_fetcher(self, leader_id: int) -> ReplicaFetcher:
         context = FetcherContext(
-            settings=self.settings,
+            settings=self._settings,
             throttle=self._follower_throttle,
-            broker_epoch=lambda: self.view.broker_epoch,
+            broker_epoch=lambda: self._view.broker_epoch,
             write_checkpoints=self._write_checkpoints,
-            bootstrap=self.bootstrap,
+            bootstrap=self._bootstrap,
         )
         fetcher = self._fetchers[leader_id] = ReplicaFetcher(
-            leader_id, self.peer(leader_id, "fetch"), self.peer(leader_id, "fetch control"), context
+            leader_id,
+            self._peer(leader_id, "fetch"),
+            self._peer(leader_id, "fetch control"),
+            context,
         )
         self._unstarted.append(fetcher)
         self._loop.wake()
@@ -192,5 +200,5 @@ class ReplicaManager:
         async with self._checkpointing:
             if self._checkpoints_written < ticket:
                 covered = self._checkpoints_requested
-                await self.logs.write_checkpoints()
+                await self._logs.write_checkpoints()
                 self._checkpoints_written = covered

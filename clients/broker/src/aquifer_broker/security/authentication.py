@@ -4,7 +4,6 @@ import asyncio
 import math
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from aquifer_core.errors import InvalidRequestError
@@ -28,18 +27,24 @@ _BEFORE_AUTHENTICATION: Final = (ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE)
 _MAX_LIFETIME_MS: Final = 2**40
 
 
-@dataclass(eq=False, repr=False)
 class Authenticator:
     """Authenticates the connections of all listeners. `users` has an entry for each SASL listener."""
 
-    config: SecurityConfig
-    users: Mapping[str, StaticUsers]
-    cache: AccessCache
-    oauth: "OAuth | None" = None
+    def __init__(
+        self,
+        config: SecurityConfig,
+        users: Mapping[str, StaticUsers],
+        cache: AccessCache,
+        oauth: "OAuth | None" = None,
+    ) -> None:
+        self._config = config
+        self._users = users
+        self._cache = cache
+        self._oauth = oauth
 
     def identify(self, client: Client, certificate: bytes | None) -> None:
         """Sets the principal of a new connection; `certificate` was verified by TLS."""
-        listener = self.config.listeners.get(client.listener, self.config.inter_broker)
+        listener = self._config.listeners.get(client.listener, self._config.inter_broker)
         if listener.jaas:
             client.principal = None
         elif certificate is not None:
@@ -73,21 +78,21 @@ class Authenticator:
     async def handshake(self, call: Call) -> Answer:
         """Starts an authentication, or a repeated one (KIP-368)."""
         client, mechanism = call.client, call.body.mechanism
-        if client.listener not in self.users:
+        if client.listener not in self._users:
             return Sparse(error_code=ErrorCode.illegal_sasl_state)
-        enabled = tuple(self.config.listeners[client.listener].jaas)
+        enabled = tuple(self._config.listeners[client.listener].jaas)
         if mechanism not in enabled:
             _reject(client, ANONYMOUS, "the SASL mechanism is not enabled")
             return {"error_code": ErrorCode.unsupported_sasl_mechanism, "mechanisms": enabled}
         is_raw = call.version == 0
         if mechanism == OAUTHBEARER:
-            assert self.oauth is not None
-            client.sasl = self.oauth.exchange(client.listener, is_raw=is_raw)
+            assert self._oauth is not None
+            client.sasl = self._oauth.exchange(client.listener, is_raw=is_raw)
         else:
             from aquifer_broker.security.mechanisms import SaslExchange  # noqa: PLC0415
 
-            users = self.users[client.listener]
-            client.sasl = SaslExchange(mechanism, users, self.cache.verifier, is_raw=is_raw)
+            users = self._users[client.listener]
+            client.sasl = SaslExchange(mechanism, users, self._cache.verifier, is_raw=is_raw)
         return {"error_code": ErrorCode.none, "mechanisms": enabled}
 
     async def authenticate(self, call: Call) -> Answer:
@@ -115,7 +120,7 @@ class Authenticator:
         return Sparse(auth_bytes=token, session_lifetime=lifetime_ms or 0)
 
     async def _step(self, client: Client, token: bytes) -> bytes | None:
-        exchange, listener = client.sasl, self.config.listeners[client.listener]
+        exchange, listener = client.sasl, self._config.listeners[client.listener]
         assert exchange is not None
         reason = f"invalid {exchange.mechanism} credentials"
         try:
@@ -147,7 +152,7 @@ class Authenticator:
 
     def _lifetime_ms(self, client: Client, exchange: Authentication) -> int | None:
         """The session's lifetime, or None if it is unlimited. As in Kafka, it is 0 if the token is valid only because of the allowed clock skew."""
-        listener = self.config.listeners[client.listener]
+        listener = self._config.listeners[client.listener]
         max_ms = listener.reauth_ms_by_mechanism.get(exchange.mechanism, listener.max_reauth_ms)
         left_ms = min(max_ms or math.inf, (exchange.expires_s - time.time()) * 1000)
         return None if left_ms == math.inf else int(min(max(left_ms, 0), _MAX_LIFETIME_MS))

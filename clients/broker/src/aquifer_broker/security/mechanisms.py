@@ -3,7 +3,6 @@
 import math
 import unicodedata
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 from aquifer_core.bounds.connections import SCRAM_LOGIN_NAME, SCRAM_MESSAGE
@@ -15,17 +14,21 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.security.users import StaticUsers
 
 
-@dataclass(eq=False, repr=False)
 class SaslExchange:
     """An `Authentication` by PLAIN or SCRAM."""
 
-    mechanism: str
-    users: StaticUsers
-    stored: Callable[[str, str], ScramCredential | None]
-    _: KW_ONLY
-    is_raw: bool
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        mechanism: str,
+        users: StaticUsers,
+        stored: Callable[[str, str], ScramCredential | None],
+        *,
+        is_raw: bool,
+    ) -> None:
+        self.mechanism = mechanism
+        self.is_raw = is_raw
+        self._users = users
+        self._stored = stored
         self.user = ""
         self.is_complete = False
         self.expires_s = math.inf
@@ -43,7 +46,7 @@ class SaslExchange:
 
     def _plain(self, text: str) -> bytes | None:
         acting_as, self.user, password = text.split("\0")
-        has_password = self.users.has_password(self.user, password)
+        has_password = self._users.has_password(self.user, password)
         self.is_complete = has_password and acting_as in ("", self.user)
         return b"" if self.is_complete else None
 
@@ -65,7 +68,7 @@ class SaslExchange:
     def _verifier(self, name: str) -> tuple[bytes, bytes, bytes, int]:
         self.user = name
         key = (name, self.mechanism)
-        credential = self.users.verifier(*key) or self.stored(*key) or self.users.decoy(*key)
+        credential = self._users.verifier(*key) or self._stored(*key) or self._users.decoy(*key)
         return credential.salt, credential.stored_key, credential.server_key, credential.iterations
 
 

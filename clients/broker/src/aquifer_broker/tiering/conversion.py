@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Final, Self
 
 import structlog
@@ -68,32 +68,39 @@ class _Task:
         self.verifying = None
 
 
-@dataclass(eq=False, repr=False)
 class Conversions:
     """Carries out the conversion phases that the cluster view names, while its context is open. A new leader needs none of its state.
 
     `announce` has the manager look for segments to copy.
     """
 
-    view: ClusterView
-    partitions: HostedPartitions
-    _: KW_ONLY
-    client: ConversionClient
-    hand_overs: HandOverClient
-    ports: VerificationPorts
-    announce: Callable[[TopicIdPartition], None]
-    clock: Clock
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        view: ClusterView,
+        partitions: HostedPartitions,
+        *,
+        client: ConversionClient,
+        hand_overs: HandOverClient,
+        ports: VerificationPorts,
+        announce: Callable[[TopicIdPartition], None],
+        clock: Clock,
+    ) -> None:
+        self._view = view
+        self._partitions = partitions
+        self._client = client
+        self._hand_overs = hand_overs
+        self._ports = ports
+        self._announce = announce
+        self._clock = clock
         self._topic_ids: set[KafkaUuid] = {
-            topic.topic_id for topic in self.view.topics.values() if conversion_of(topic.configs)
+            topic.topic_id for topic in view.topics.values() if conversion_of(topic.configs)
         }
         self._tasks: dict[TopicIdPartition, _Task] = {}
         self._background = TaskOwner(
             lambda error: logger.error("diskless_task_failed", exc_info=error)
         )
         self.loop = SupervisedLoop("conversions", self._run, interval_s=_IDLE_S, backoff_max_s=1.0)
-        self.view.on_change(self._view_changed)
+        view.on_change(self._view_changed)
 
     async def __aenter__(self) -> Self:
         await self.loop.__aenter__()
@@ -118,7 +125,7 @@ class Conversions:
         for where, task in before.items():
             if self._tasks.get(where) is not task:
                 task.stop_verifying()
-        tasks, now_s = list(self._tasks.values()), self.clock.monotonic_s()
+        tasks, now_s = list(self._tasks.values()), self._clock.monotonic_s()
         for task in tasks:
             if now_s >= task.repeat_s:
                 task.reported, task.repeat_s = None, now_s + _REPEAT_S
@@ -128,7 +135,7 @@ class Conversions:
             results = zip(some, await asyncio.gather(*map(self._attempt, some)), strict=True)
             news |= {task.replica.topic_id_partition: update for task, update in results if update}
         await self._hand_over(news)
-        await self.client.report(list(news.values()))
+        await self._client.report(list(news.values()))
         for where, progress in news.items():
             self._tasks[where].reported = replace(progress, log=None)
         if self._topic_ids:
@@ -137,12 +144,12 @@ class Conversions:
 
     def _due_tasks(self) -> Iterator[_Task]:
         for topic_id in tuple(self._topic_ids):
-            topic = self.view.topic_by_id(topic_id)
+            topic = self._view.topic_by_id(topic_id)
             if topic is None or (conversion := conversion_of(topic.configs)) is None:
                 self._topic_ids.remove(topic_id)
                 continue
             for info in topic.partitions:
-                replica = self.partitions.leader(topic.name, info.partition, info.leader_epoch)
+                replica = self._partitions.leader(topic.name, info.partition, info.leader_epoch)
                 if isinstance(replica, Replica):
                     yield self._task_of(replica, conversion, info.leader_epoch)
 
@@ -155,7 +162,7 @@ class Conversions:
         # What was verified before a pause between attempts, or in a conversion that was cancelled, does not count.
         begins = conversion.phase is Phase.TIERING and conversion.failed_in is not Phase.TIERING
         if known is None or begins:
-            verification = Verification(replica.log, leader_epoch, self.ports)
+            verification = Verification(replica.log, leader_epoch, self._ports)
         else:
             verification = known.verification
         return _Task(
@@ -166,7 +173,7 @@ class Conversions:
         )
 
     def _is_current(self, task: _Task) -> bool:
-        topic = self.view.topic_by_id(task.replica.topic_id_partition.topic_id)
+        topic = self._view.topic_by_id(task.replica.topic_id_partition.topic_id)
         is_same_phase = topic is not None and conversion_of(topic.configs) == task.conversion
         return is_same_phase and task.replica.leads_in(task.leader_epoch)
 
@@ -205,7 +212,7 @@ class Conversions:
             if not task.is_announced:
                 # At the roll the segment may not have been stable, and the manager's next turn is far off.
                 task.is_announced = True
-                self.announce(task.replica.topic_id_partition)
+                self._announce(task.replica.topic_id_partition)
             return _progress(task, Wait.TIERING, tiered, target)
         return self._verified(task, target)
 
@@ -229,7 +236,7 @@ class Conversions:
             return replace(done, waits_for=Wait.TIERING, tiered_offset=end - 1)
         is_stamped = log.config.message_timestamp_type is TimestampType.LOG_APPEND_TIME
         producers = await asyncio.to_thread(
-            _stamped, log.producer_snapshot(), None if is_stamped else self.clock.now_ms()
+            _stamped, log.producer_snapshot(), None if is_stamped else self._clock.now_ms()
         )
         bounds = Bounds(done.leader_epoch, start, end, epoch)
         return replace(done, log=StoredLog(done.key, bounds, end, producers))
@@ -250,18 +257,18 @@ class Conversions:
                     news[where] = replace(news[where], waits_for=Wait.HAND_OVER, log=None)
 
     async def _store(self, topic_id: KafkaUuid, logs: dict[TopicIdPartition, SealedLog]) -> bool:
-        topic = self.view.topic_by_id(topic_id)
+        topic = self._view.topic_by_id(topic_id)
         if topic is None or not all(self._is_current(self._tasks[where]) for where in logs):
             return False
         hand_over = HandOver(
-            version=self.view.version,
+            version=self._view.version,
             topic_id=topic_id,
             topic=topic.name,
             configs=topic.configs,
             logs=list(logs.values()),
         )
         try:
-            await self.hand_overs.put(hand_over)
+            await self._hand_overs.put(hand_over)
         except AquiferError as error:
             logger.warning("hand_over_not_stored", topic=topic.name, error=repr(error))
             await asyncio.sleep(_RETRY_S)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Annotated
 
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
@@ -50,7 +50,6 @@ class TieringSettings:
     copy_bytes_per_s: Annotated[int, "remote.log.manager.copy.max.bytes.per.second"]
 
 
-@dataclass(kw_only=True, eq=False, repr=False)
 class TieringComponents:
     """The plugin object, the client of the manager, the announcements, BrokerLogService and remote reads.
 
@@ -67,27 +66,41 @@ class TieringComponents:
         backpressure: Throttles remote reads; None if disabled.
     """
 
-    config: BrokerConfig
-    cluster_id: str
-    logs: LogManager
-    partitions: HostedPartitions
-    storage_class: type[RemoteStorageManager]
-    metadata_class: type[RemoteLogMetadataManager]
-    hot: HotTraffic
-    led: LedPartitions | None = None
-    released_tails: ReleasedTails | None = None
-    make_backpressure: Callable[..., ReadBackpressure] = ReadBackpressure
-    is_broker_ready: Callable[[], bool] = lambda: True
-    storage: RemoteStorageManager = field(init=False)
-    metadata: RemoteLogMetadataManager = field(init=False)
-    manager: ManagerClient = field(init=False)
-    broker_logs: BrokerLogs = field(init=False)
-    remote_log: TieredRemoteLog = field(init=False)
-    bootstrap: RemoteBootstrap = field(init=False)
+    storage: RemoteStorageManager
+    metadata: RemoteLogMetadataManager
+    manager: ManagerClient
+    broker_logs: BrokerLogs
+    remote_log: TieredRemoteLog
+    bootstrap: RemoteBootstrap
 
-    def __post_init__(self) -> None:
-        self._settings = self.config.read(TieringSettings)
-        self.log_usages = LogUsages(self.partitions.hosted, self.logs)
+    def __init__(
+        self,
+        *,
+        config: BrokerConfig,
+        cluster_id: str,
+        logs: LogManager,
+        partitions: HostedPartitions,
+        storage_class: type[RemoteStorageManager],
+        metadata_class: type[RemoteLogMetadataManager],
+        hot: HotTraffic,
+        led: LedPartitions | None = None,
+        released_tails: ReleasedTails | None = None,
+        make_backpressure: Callable[..., ReadBackpressure] = ReadBackpressure,
+        is_broker_ready: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._config = config
+        self._cluster_id = cluster_id
+        self._logs = logs
+        self._partitions = partitions
+        self._storage_class = storage_class
+        self._metadata_class = metadata_class
+        self._hot = hot
+        self._led = led
+        self._released_tails = released_tails
+        self._make_backpressure = make_backpressure
+        self._is_broker_ready = is_broker_ready
+        self._settings = config.read(TieringSettings)
+        self.log_usages = LogUsages(partitions.hosted, logs)
         self.backpressure: ReadBackpressure | None = None
         self._running = AsyncExitStack()
         self._server: BrokerLogServer | None = None
@@ -129,15 +142,15 @@ class TieringComponents:
         await self._running.aclose()
 
     async def _start(self, starting: AsyncExitStack) -> None:
-        config = self.config
-        storage = self.storage = self.storage_class()
+        config = self._config
+        storage = self.storage = self._storage_class()
         starting.push_async_callback(storage.close)
-        await storage.configure(storage_properties(config, self.cluster_id))
-        metadata = self.metadata = self.metadata_class()
+        await storage.configure(storage_properties(config, self._cluster_id))
+        metadata = self.metadata = self._metadata_class()
         starting.push_async_callback(metadata.close)
         await metadata.configure(
             metadata_properties(
-                config, self.cluster_id, uses_metadata_topic=metadata.uses_metadata_topic
+                config, self._cluster_id, uses_metadata_topic=metadata.uses_metadata_topic
             )
         )
         settings = client_settings(config.values)
@@ -156,22 +169,22 @@ class TieringComponents:
         reading = self._reading = RemoteReading(
             starting, config, manager, storage, metadata, backpressure=backpressure
         )
-        roles = HostedRoles(self.partitions)
+        roles = HostedRoles(self._partitions)
         if metadata.uses_metadata_topic:
             await starting.enter_async_context(self._subscriptions(metadata))
         self.broker_logs = BrokerLogs(roles.find, storage, config.read(DisklessSettings).segment_ms)
-        self.broker_logs.wait_settled = self.partitions.wait_settled
+        self.broker_logs.wait_settled = self._partitions.wait_settled
         servicer = BrokerLogServicer(
-            self.broker_logs, self.log_usages, self.led, lambda: manager.incarnation
+            self.broker_logs, self.log_usages, self._led, lambda: manager.incarnation
         )
-        self._server = BrokerLogServer(self.config, servicer, self.is_broker_ready)
+        self._server = BrokerLogServer(self._config, servicer, self._is_broker_ready)
         await starting.enter_async_context(self._server)
         announcer = self._announcer = Announcer(
             manager,
             broker_log_address=lambda: self.broker_log_address,
             hosted=roles.roles,
             delete_when_stopped=roles.lost_tiering_with_deletion,
-            are_deletions_recorded=shares_cluster_database(config, self.cluster_id),
+            are_deletions_recorded=shares_cluster_database(config, self._cluster_id),
         )
         self.remote_log = reading.remote_log(announcer)
         self.reconfigure(config)
@@ -180,11 +193,11 @@ class TieringComponents:
         self.bootstrap = LogRestoration(metadata, storage).bootstrap_follower
         await starting.enter_async_context(
             LostLogs(
-                self.partitions,
+                self._partitions,
                 metadata,
                 storage,
                 completed=announcer.changed,
-                released_tails=self.released_tails,
+                released_tails=self._released_tails,
             )
         )
 
@@ -195,12 +208,12 @@ class TieringComponents:
             nonlocal version
             version += 1
 
-        self.partitions.add_listener(LeadershipListener(on_hosted=changed, on_stopped=changed))
-        self.logs.on_config_changed(changed)
+        self._partitions.add_listener(LeadershipListener(on_hosted=changed, on_stopped=changed))
+        self._logs.on_config_changed(changed)
         return subscription_loop(metadata, self._tiered_partitions, lambda: version)
 
     def _tiered_partitions(self) -> list[TopicIdPartition]:
-        hosted = self.partitions.tended()
+        hosted = self._partitions.tended()
         return [
             partition.topic_id_partition for partition in hosted if partition.log.tiering_enabled
         ]
@@ -209,8 +222,8 @@ class TieringComponents:
         target_ms = self._settings.max_loop_delay_ms
         if not target_ms:
             return None
-        self.backpressure = self.make_backpressure(
-            target_s=target_ms / 1000, max_reads=self._settings.max_reads, hot=self.hot
+        self.backpressure = self._make_backpressure(
+            target_s=target_ms / 1000, max_reads=self._settings.max_reads, hot=self._hot
         )
         await starting.enter_async_context(self.backpressure.loop)
         return self.backpressure
@@ -243,10 +256,10 @@ class TieringComponents:
                 announcer.delete_remote(topic_id_partition)
             announcer.changed(topic_id_partition)
 
-        self.partitions.add_listener(LeadershipListener(on_hosted=hosted, on_stopped=stopped))
-        self.partitions.on_role_changed(
+        self._partitions.add_listener(LeadershipListener(on_hosted=hosted, on_stopped=stopped))
+        self._partitions.on_role_changed(
             lambda partition: changes.mark(partition.topic_id_partition)
         )
-        self.logs.on_rolled(changes.mark)
-        self.logs.on_rolled(announcer.rolled)
-        self.logs.on_config_changed(lambda _: announcer.changed())
+        self._logs.on_rolled(changes.mark)
+        self._logs.on_rolled(announcer.rolled)
+        self._logs.on_config_changed(lambda _: announcer.changed())

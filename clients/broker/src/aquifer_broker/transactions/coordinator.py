@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Callable, Collection
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -52,7 +52,6 @@ class _MissedMarkerError(TransactionError):
     """A partition lacks the marker of an earlier transaction."""
 
 
-@dataclass(eq=False, repr=False)
 class TransactionCoordinator:
     """Coordinates the transactional ids that hash to this broker, as group ids do. Requests raise `TransactionError`.
 
@@ -61,16 +60,23 @@ class TransactionCoordinator:
     markers, which is harmless: no transaction starts without a write.
     """
 
-    log: TransactionLog
-    _: KW_ONLY
-    view: ClusterView
-    placement: GroupCoordinator
-    producer_ids: ProducerIdAllocator
-    markers: MarkerSender
-    clock: Clock
-
-    def __post_init__(self) -> None:
-        self._timeouts = Timeouts(self.clock)
+    def __init__(
+        self,
+        log: TransactionLog,
+        *,
+        view: ClusterView,
+        placement: GroupCoordinator,
+        producer_ids: ProducerIdAllocator,
+        markers: MarkerSender,
+        clock: Clock,
+    ) -> None:
+        self._log = log
+        self._view = view
+        self._placement = placement
+        self._producer_ids = producer_ids
+        self._markers = markers
+        self._clock = clock
+        self._timeouts = Timeouts(clock)
         self._cache: LRUCache[str, Transaction] = LRUCache(_CACHE_WEIGHT, _weight)
         self._locks: KeyedLocks[str] = KeyedLocks()
         self._completions: dict[str, asyncio.Task[None]] = {}
@@ -78,7 +84,7 @@ class TransactionCoordinator:
         self.completions = SupervisedLoop(
             "transaction completions", self._store_completions, interval_s=60, backoff_max_s=1
         )
-        self.placement.on_moved(self._forget_moved)
+        placement.on_moved(self._forget_moved)
 
     async def close(self) -> None:
         """Stops sending markers; the next coordinator resumes."""
@@ -132,8 +138,8 @@ class TransactionCoordinator:
                 current,
                 partitions,
                 offsets=offsets,
-                cluster_version=self.view.version,
-                now_ms=self.clock.now_ms(),
+                cluster_version=self._view.version,
+                now_ms=self._clock.now_ms(),
             )
 
         try:
@@ -184,7 +190,7 @@ class TransactionCoordinator:
         """The state of one id."""
         self._require_coordinator(key)
         with coordinator_errors():
-            stored = await self.log.get(key)
+            stored = await self._log.get(key)
         if stored is None:
             raise TransactionError(ErrorCode.transactional_id_not_found)
         return self._latest(stored)
@@ -209,7 +215,7 @@ class TransactionCoordinator:
             if stored.phase not in PREPARED and not self._timeouts.is_overdue(stored):
                 continue
             async with self._locks.hold(key):
-                if self.placement.refusal(key):
+                if self._placement.refusal(key):
                     continue
                 current = self._cache.get(key)
                 if current is None or current.version < stored.version:
@@ -245,14 +251,14 @@ class TransactionCoordinator:
 
     async def _confirm(self, cached: Transaction) -> None:
         """Guards a response that needs no write against a takeover that this broker has not noticed."""
-        stored = await self.log.get(cached.transactional_id)
+        stored = await self._log.get(cached.transactional_id)
         if stored is None or stored.version != cached.version:
             self._cache.pop(cached.transactional_id, None)
             raise TransactionError(ErrorCode.not_coordinator)
 
     async def _acquire(self, key: str) -> Transaction | None:
         self._cache.pop(key, None)
-        state = await self.log.acquire(key, self.placement.coordination(key))
+        state = await self._log.acquire(key, self._placement.coordination(key))
         if state is not None:
             self._cache[key] = state
             if state.phase in PREPARED:
@@ -269,8 +275,8 @@ class TransactionCoordinator:
     async def _store(self, state: Transaction) -> Transaction:
         # If the outcome stays unknown, the next request acquires the id again, which also fences this write.
         self._cache.pop(state.transactional_id, None)
-        state = replace(state, updated_ms=self.clock.now_ms())
-        state = replace(state, version=await self.log.put(state))
+        state = replace(state, updated_ms=self._clock.now_ms())
+        state = replace(state, version=await self._log.put(state))
         self._cache[state.transactional_id] = state
         return state
 
@@ -296,7 +302,7 @@ class TransactionCoordinator:
         key, remaining = state.transactional_id, set(state.partitions)
         ended: dict[TopicIdPartition, Ended | Missed] = {}
         for attempt in itertools.count(1):
-            failed, written = await self.markers.send(state, remaining)
+            failed, written = await self._markers.send(state, remaining)
             ended |= written
             async with self._locks.hold(key):
                 if self._cache.get(key) is not state:
@@ -331,7 +337,7 @@ class TransactionCoordinator:
         state = await self._store(replace(state, coordinator_epoch=state.coordinator_epoch + 1))
         for missed, lacking in due.items():
             earlier = transitions.prepared_again(state, missed, lacking)
-            failed, ended = await self.markers.send(earlier, lacking)
+            failed, ended = await self._markers.send(earlier, lacking)
             if sent := lacking - failed.keys():
                 last_ended = LastEnded(state.last_ended).encode_delivered(sent, ended)
                 state = await self._store(replace(state, last_ended=last_ended))
@@ -353,20 +359,20 @@ class TransactionCoordinator:
 
     async def _acquire_again(self, key: str) -> None:
         """Takes an id back after a fenced write. The export of a cluster manifest fences a coordinator whose markers are late, as a successor would."""
-        if not self.placement.refusal(key):
+        if not self._placement.refusal(key):
             await self._acquire(key)
 
     async def _scan(self, *, unfinished_only: bool) -> AsyncIterator[Transaction]:
-        async for page in self.log.scan(unfinished_only=unfinished_only):
+        async for page in self._log.scan(unfinished_only=unfinished_only):
             for state in page:
-                if not self.placement.refusal(state.transactional_id):
+                if not self._placement.refusal(state.transactional_id):
                     yield state
 
     async def _spare_id(self, current: Transaction | None) -> int:
-        return await self.producer_ids.allocate() if transitions.needs_producer_id(current) else -1
+        return await self._producer_ids.allocate() if transitions.needs_producer_id(current) else -1
 
     def _is_any_draining(self, partitions: Collection[TopicIdPartition]) -> bool:
-        topics = map(self.view.topic_by_id, {partition.topic_id for partition in partitions})
+        topics = map(self._view.topic_by_id, {partition.topic_id for partition in partitions})
         conversions = (conversion_of(topic.configs) for topic in topics if topic)
         return any(conversion and conversion.refuses_transactions for conversion in conversions)
 
@@ -377,7 +383,7 @@ class TransactionCoordinator:
     def _require_coordinator(self, key: str) -> None:
         if not 0 < len(key.encode()) <= MAX_ID_BYTES:
             raise TransactionError(ErrorCode.invalid_request)
-        if refusal := self.placement.refusal(key):
+        if refusal := self._placement.refusal(key):
             raise TransactionError(refusal)
 
     def _forget_moved(self, moved: Moved) -> None:

@@ -27,17 +27,22 @@ class _Verification:
     done: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-@dataclass(eq=False, repr=False)
 class CoordinatorClient:
     """Reaches the coordinator of a transactional id, on this broker or another."""
 
-    node_id: int
-    view: ClusterView
-    placement: GroupCoordinator
-    local: TransactionCoordinator
-    peers: PeerPool
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        node_id: int,
+        view: ClusterView,
+        placement: GroupCoordinator,
+        local: TransactionCoordinator,
+        peers: PeerPool,
+    ) -> None:
+        self._node_id = node_id
+        self._view = view
+        self._placement = placement
+        self._local = local
+        self._peers = peers
         self._gathering: dict[tuple[str, ProducerIdentity, bool], _Verification] = {}
 
     async def verify(
@@ -72,12 +77,12 @@ class CoordinatorClient:
             UnavailableError, TimeoutError: It did not respond.
         """
         broker_id = self._coordinator_of(key)
-        if broker_id == self.node_id:
-            await self.local.add(key, producer, offsets=True)
+        if broker_id == self._node_id:
+            await self._local.add(key, producer, offsets=True)
             return
         request = {**_identity(key, producer), "group_id": group_id}
         async with asyncio.timeout(_DEADLINE_S):
-            response = await self.peers.request(broker_id, ApiKey.ADD_OFFSETS_TO_TXN, 4, request)
+            response = await self._peers.request(broker_id, ApiKey.ADD_OFFSETS_TO_TXN, 4, request)
         if response.error_code:
             raise TransactionError(response.error_code)
 
@@ -93,13 +98,13 @@ class CoordinatorClient:
         codes = dict.fromkeys(partitions, ErrorCode.unknown_topic_or_partition)
         if known := set(filter(self._takes_markers, partitions)):
             try:
-                codes |= await self.local.verify(key, ProducerIdentity(*producer), known, add=add)
+                codes |= await self._local.verify(key, ProducerIdentity(*producer), known, add=add)
             except TransactionError as error:
                 codes |= dict.fromkeys(known, error.kafka_error_code)
         return json.dumps([codes[partition] for partition in partitions]).encode()
 
     def _takes_markers(self, partition: TopicIdPartition) -> bool:
-        topic = self.view.topic_by_id(partition.topic_id)
+        topic = self._view.topic_by_id(partition.topic_id)
         if topic is None or topic.partition(partition.partition) is None:
             return False
         return not is_being_copied(topic.configs)
@@ -108,15 +113,15 @@ class CoordinatorClient:
         self, key: str, producer: ProducerIdentity, partitions: set[TopicIdPartition], *, add: bool
     ) -> dict[TopicIdPartition, ErrorCode]:
         broker_id = self._coordinator_of(key)
-        if broker_id == self.node_id:
-            return await self.local.verify(key, producer, partitions, add=add)
-        broker = self.view.brokers.get(broker_id)
+        if broker_id == self._node_id:
+            return await self._local.verify(key, producer, partitions, add=add)
+        broker = self._view.brokers.get(broker_id)
         if broker is None or TOPIC_IDS_FEATURE not in broker.features:
             return await self._verify_by_name(broker_id, key, producer, partitions, add=add)
         asked = list(partitions)
         named = [(str(tip.topic_id), tip.topic, tip.partition) for tip in asked]
         payload = json.dumps([key, producer, add, named]).encode()
-        codes = await self.peers.call(broker_id, RequestKind.VERIFY_TRANSACTION, payload)
+        codes = await self._peers.call(broker_id, RequestKind.VERIFY_TRANSACTION, payload)
         return dict(zip(asked, map(ErrorCode, json.loads(bytes(codes))), strict=True))
 
     async def _verify_by_name(
@@ -136,7 +141,7 @@ class CoordinatorClient:
                 {"name": name, "partitions": indexes} for name, indexes in by_topic(partitions)
             ],
         }
-        response = await self.peers.request(
+        response = await self._peers.request(
             broker_id, ApiKey.ADD_PARTITIONS_TO_TXN, 5, {"transactions": [transaction]}
         )
         if response.error_code:
@@ -149,7 +154,7 @@ class CoordinatorClient:
         return {partition: codes[partition.topic, partition.partition] for partition in partitions}
 
     def _coordinator_of(self, key: str) -> int:
-        broker = self.placement.coordinator(key)
+        broker = self._placement.coordinator(key)
         if broker is None:
             raise TransactionError(ErrorCode.coordinator_not_available)
         return broker.broker_id

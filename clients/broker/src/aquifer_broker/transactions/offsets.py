@@ -1,7 +1,6 @@
 """Transactional offset commits at the group coordinator (KIP-447)."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity, TransactionLog
@@ -14,13 +13,15 @@ from aquifer_broker.transactions.coordinator_client import CoordinatorClient
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
 
 
-@dataclass(eq=False, repr=False)
 class TransactionalOffsets:
     """Offsets that are pending until their transaction is decided. Methods raise `TransactionError`."""
 
-    log: TransactionLog
-    groups: GroupCoordinator
-    coordinators: CoordinatorClient
+    def __init__(
+        self, log: TransactionLog, groups: GroupCoordinator, coordinators: CoordinatorClient
+    ) -> None:
+        self._log = log
+        self._groups = groups
+        self._coordinators = coordinators
 
     async def stage(
         self,
@@ -33,21 +34,21 @@ class TransactionalOffsets:
         add: bool,
     ) -> None:
         """Stores offsets for a member and its generation. `add` stands in for AddOffsetsToTxn."""
-        if refusal := self.groups.refusal(group_id):
+        if refusal := self._groups.refusal(group_id):
             raise TransactionError(refusal)
         with coordinator_errors():
             if add:
-                await self.coordinators.add_offsets(key, producer, group_id)
-            async with self.groups.writing(
+                await self._coordinators.add_offsets(key, producer, group_id)
+            async with self._groups.writing(
                 group_id, [(offset.topic, offset.partition) for offset in offsets]
             ):
-                coordination = self.groups.coordination(group_id)
-                if error := self.groups.check_transactional_commit(group_id, *member):
+                coordination = self._groups.coordination(group_id)
+                if error := self._groups.check_transactional_commit(group_id, *member):
                     raise TransactionError(error)
-                if await self.log.stage_offsets(key, producer, group_id, offsets, coordination):
-                    self.groups.note_offsets(group_id)
+                if await self._log.stage_offsets(key, producer, group_id, offsets, coordination):
+                    self._groups.note_offsets(group_id)
                     return
-            stored = await self.log.get(key)
+            stored = await self._log.get(key)
             if stored is None or stored.producer != producer:
                 transitions.owned_by(stored, producer)
             raise TransactionError(ErrorCode.transaction_abortable)
@@ -56,6 +57,6 @@ class TransactionalOffsets:
         """The partitions whose offsets are unstable. Read the committed offsets afterwards."""
         with coordinator_errors():
             # A partition's previous owner may have passed validation with a write that is still in flight.
-            async with self.groups.writing(group_id):
+            async with self._groups.writing(group_id):
                 pass
-            return await self.log.pending_offsets(group_id)
+            return await self._log.pending_offsets(group_id)

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 _K = TypeVar("_K", bound=Hashable)
@@ -18,7 +18,6 @@ class _Batch(Generic[_K, _V]):
     error: Exception | None = None
 
 
-@dataclass(eq=False, repr=False)
 class Batcher(Generic[_K, _V]):
     """Sends the items that arrive during the wait for a slot in one request.
 
@@ -28,18 +27,23 @@ class Batcher(Generic[_K, _V]):
     `gather_s` returns how long a new batch stays open before it asks for a slot.
     """
 
-    send: Callable[[Sequence[_K]], Awaitable[Mapping[_K, _V]]]
-    slot: Callable[[], AbstractAsyncContextManager[object]]
-    _: KW_ONLY
-    max_items: int
-    gather_s: Callable[[], float] = lambda: 0
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        send: Callable[[Sequence[_K]], Awaitable[Mapping[_K, _V]]],
+        slot: Callable[[], AbstractAsyncContextManager[object]],
+        *,
+        max_items: int,
+        gather_s: Callable[[], float] = lambda: 0,
+    ) -> None:
+        self._send = send
+        self._slot = slot
+        self._max_items = max_items
+        self._gather_s = gather_s
         self._open: _Batch[_K, _V] | None = None
 
     async def submit(self, item: _K) -> _V:
         """Returns the item's result, or raises the failure of its batch."""
-        while (batch := self._open) is not None and len(batch.items) < self.max_items:
+        while (batch := self._open) is not None and len(batch.items) < self._max_items:
             batch.items.append(item)
             try:
                 await batch.ended.wait()
@@ -54,11 +58,11 @@ class Batcher(Generic[_K, _V]):
     async def _lead(self, batch: _Batch[_K, _V]) -> Mapping[_K, _V]:
         self._open = batch
         try:
-            if self.max_items > 1 and (gather_s := self.gather_s()):
+            if self._max_items > 1 and (gather_s := self._gather_s()):
                 await asyncio.sleep(gather_s)
-            async with self.slot():
+            async with self._slot():
                 self._seal(batch)
-                batch.results = await self.send(list(dict.fromkeys(batch.items)))
+                batch.results = await self._send(list(dict.fromkeys(batch.items)))
                 return batch.results
         except Exception as error:
             batch.error = error

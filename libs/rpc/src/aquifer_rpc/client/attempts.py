@@ -42,21 +42,24 @@ class CallOptions:
     affinity: bytes | None = None
 
 
-@dataclass(eq=False, repr=False)
 class Attempts:
     """Hands out endpoints sequentially until the call succeeds or cannot be retried."""
 
-    monitor: Monitor
-    policy: RetryPolicy
-    options: CallOptions
-    record: CallRecord
-    membership: Membership
-
-    def __post_init__(self) -> None:
-        self._endpoints = self.monitor.resolver.endpoints
-        self._ends_s = (
-            None if self.options.deadline_s is None else time.monotonic() + self.options.deadline_s
-        )
+    def __init__(
+        self,
+        monitor: Monitor,
+        policy: RetryPolicy,
+        options: CallOptions,
+        record: CallRecord,
+        membership: Membership,
+    ) -> None:
+        self._monitor = monitor
+        self._policy = policy
+        self._options = options
+        self._record = record
+        self._membership = membership
+        self._endpoints = monitor.resolver.endpoints
+        self._ends_s = None if options.deadline_s is None else time.monotonic() + options.deadline_s
         self._attempt = 0
         self._tried: list[Endpoint] = []
         self._begun_s = time.monotonic()
@@ -68,8 +71,8 @@ class Attempts:
             DeadlineExceededError: no time is left.
         """
         self._attempt += 1
-        await self.monitor.prepare(self._remaining_s())
-        order = self._endpoints.order(self.options.affinity)
+        await self._monitor.prepare(self._remaining_s())
+        order = self._endpoints.order(self._options.affinity)
         endpoint = order[0]
         if self._tried:
             # A replica that refuses costs no time, but a silent or troubled one would hold the call.
@@ -79,7 +82,7 @@ class Attempts:
         remaining_s = self._remaining_s()
         if remaining_s is not None and remaining_s <= 0:
             raise DeadlineExceededError(f"the deadline expired before calling {endpoint.target}")
-        self.record.attempting(endpoint.target)
+        self._record.attempting(endpoint.target)
         return endpoint, remaining_s
 
     def succeeded(self, endpoint: Endpoint) -> None:
@@ -89,14 +92,14 @@ class Attempts:
     async def failed(self, endpoint: Endpoint, error: BaseException) -> None:
         """Backs off before the next attempt, or raises the final error."""
         decoded = self.decode(endpoint, error)
-        pause_s = self.policy.pause_s(decoded, self._attempt) if self.options.retry else None
+        pause_s = self._policy.pause_s(decoded, self._attempt) if self._options.retry else None
         remaining_s = self._remaining_s()
         has_others = any(other not in self._tried for other in self._endpoints)
         if pause_s is not None and has_others and decoded.reason is ErrorReason.PEER_UNAVAILABLE:
             pause_s = 0.0
         if pause_s is None or (remaining_s is not None and pause_s >= remaining_s):
             raise decoded from error
-        self.record.retrying(decoded, self._attempt, pause_s)
+        self._record.retrying(decoded, self._attempt, pause_s)
         await asyncio.sleep(pause_s)
 
     def give_up(self, endpoint: Endpoint, error: BaseException) -> NoReturn:
@@ -121,7 +124,7 @@ class Attempts:
                 decoded = type(cut)(
                     f"gave up on {endpoint.target}: {endpoint.cause}", reason=cut.reason
                 )
-        self.membership.failed(decoded)
+        self._membership.failed(decoded)
         return decoded
 
     def _judge(self, endpoint: Endpoint, error: AquiferError) -> None:
@@ -129,11 +132,11 @@ class Attempts:
         if error.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
             is_answer = error.reason is ErrorReason.NOT_READY
             health = Health.NOT_SERVING if is_answer else Health.REFUSING
-            self.monitor.failed(endpoint, health, error.message)
+            self._monitor.failed(endpoint, health, error.message)
             if self._endpoints.may_be_starting:
-                self.record.awaiting_start(error)
+                self._record.awaiting_start(error)
         elif isinstance(error, DeadlineExceededError) and waited_s >= _MIN_BLAMED_S:
-            self.monitor.failed(endpoint, Health.DOUBTFUL, error.message)
+            self._monitor.failed(endpoint, Health.DOUBTFUL, error.message)
 
     def _remaining_s(self) -> float | None:
         return None if self._ends_s is None else self._ends_s - time.monotonic()

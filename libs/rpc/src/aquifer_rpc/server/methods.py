@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
-from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final, TypeAlias
 
 import grpc
@@ -57,7 +56,6 @@ Behavior: TypeAlias = Callable[[Any, Context, CallAccess | None], Awaitable[Any]
 Decoder: TypeAlias = Callable[[bytes], Any]
 
 
-@dataclass(eq=False, repr=False)
 class ServedMethods(grpc.GenericRpcHandler):
     """A server's methods, each wrapped on its first call.
 
@@ -65,21 +63,27 @@ class ServedMethods(grpc.GenericRpcHandler):
     Endless methods are streams without a deadline; `end_watches` ends them when the server drains.
     """
 
-    settings: GrpcServerSettings
-    _: KW_ONLY
-    endless_methods: frozenset[str]
-    decoders: Mapping[str, Decoder]
-    authorizer: Authorizer | None
-    guard: CallGuard | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        settings: GrpcServerSettings,
+        *,
+        endless_methods: frozenset[str],
+        decoders: Mapping[str, Decoder],
+        authorizer: Authorizer | None,
+        guard: CallGuard | None = None,
+    ) -> None:
+        self._settings = settings
+        self._endless_methods = endless_methods
+        self._decoders = decoders
+        self._authorizer = authorizer
+        self._guard = guard
         self.service_names: list[str] = []
         self._watches: set[asyncio.Timeout] = set()
         self._added: list[grpc.GenericRpcHandler] = []
         self._watched: dict[str, Handler] = {}
         self._open_streams: dict[str, OpenStreams] = {}
         self._draining = False
-        self._read_replicas = ReadReplicaLimits(self.settings)
+        self._read_replicas = ReadReplicaLimits(settings)
 
     def add_generic_rpc_handlers(self, handlers: Iterable[grpc.ServiceRpcHandler]) -> None:
         """Records a service's methods and its full name, which generated code does not export."""
@@ -137,7 +141,7 @@ class ServedMethods(grpc.GenericRpcHandler):
         streams = handler.request_streaming
         behavior: Any = handler.stream_stream if streams else handler.unary_stream
         guard = self._guard_of(method)
-        max_bytes = min(self.settings.max_message_bytes, DEFAULT_MESSAGE_BYTES)
+        max_bytes = min(self._settings.max_message_bytes, DEFAULT_MESSAGE_BYTES)
         must_keep_up = method in READ_WITHOUT_PAUSE
 
         async def drive(request: Any, context: Context, access: CallAccess | None) -> None:
@@ -174,12 +178,12 @@ class ServedMethods(grpc.GenericRpcHandler):
         return self._read_replicas.streaming(method, request) if is_limited else nullcontext()
 
     def _guard_of(self, method: str) -> CallGuard | None:
-        return None if method.startswith("/grpc.") else self.guard
+        return None if method.startswith("/grpc.") else self._guard
 
     # Coroutines where context managers would read better: this is on the path of every RPC, and generators are slow.
     async def _serve(self, method: str, context: Context, behavior: Behavior, request: Any) -> Any:
         with RpcRecord(method, context) as record:
-            authorizer = self.authorizer
+            authorizer = self._authorizer
             access = None if authorizer is None else CallAccess(authorizer, method, context)
             try:
                 if access is not None:
@@ -217,9 +221,9 @@ class ServedMethods(grpc.GenericRpcHandler):
         request: Any,
         access: CallAccess | None,
     ) -> Any:
-        endless = method in self.endless_methods
+        endless = method in self._endless_methods
         remaining_s = context.time_remaining()
-        given_s = remaining_s if remaining_s is not None or endless else self.settings.max_rpc_s
+        given_s = remaining_s if remaining_s is not None or endless else self._settings.max_rpc_s
         budget_s = None if given_s is None else self._budget_s(method, given_s)
         if endless and self._draining:
             raise _draining_error()
@@ -239,16 +243,16 @@ class ServedMethods(grpc.GenericRpcHandler):
             self._watches.discard(timeout)
 
     def _budget_s(self, method: str, given_s: float) -> float:
-        if given_s < self.settings.min_remaining_s:
+        if given_s < self._settings.min_remaining_s:
             text = f"{method}: not started, only {given_s * 1000:.1f} ms of the deadline remained"
             raise DeadlineExceededError(text)
-        return given_s - min(self.settings.deadline_reserve_s, given_s * _RESERVE_SHARE)
+        return given_s - min(self._settings.deadline_reserve_s, given_s * _RESERVE_SHARE)
 
     def _rebuilt(self, behavior: Behavior, method: str, handler: Handler) -> Handler:
         streams = handler.request_streaming
         open_streams = self._open_streams[method] = OpenStreams(method)
         behavior = _limited(behavior, method, handler, open_streams)
-        if self.authorizer is not None and not streams:
+        if self._authorizer is not None and not streams:
             behavior, streams = _with_deferred_request(behavior), True
 
         async def serve(request: Any, context: Context) -> Any:
@@ -257,7 +261,7 @@ class ServedMethods(grpc.GenericRpcHandler):
         make = _HANDLER_FACTORIES[streams, handler.response_streaming]
         made: Handler = make(
             serve,
-            request_deserializer=self.decoders.get(method, handler.request_deserializer),
+            request_deserializer=self._decoders.get(method, handler.request_deserializer),
             response_serializer=_unless_encoded(handler.response_serializer),
         )
         return made

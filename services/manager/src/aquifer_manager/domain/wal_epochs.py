@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Final, Protocol
 
@@ -71,7 +71,6 @@ class _Listing:
         self.oldest_other_ms = _oldest_ms(others, self.oldest_other_ms) or 0
 
 
-@dataclass(eq=False, repr=False)
 class EpochCollector:
     """Deletes the objects of unused epochs. It lists the store, so it also finds files that were never committed or arrived late.
 
@@ -80,14 +79,20 @@ class EpochCollector:
     `files_of` takes a namespace and `mirror_of` a cluster id. `scan_interval_s` is the longest pause between listings.
     """
 
-    read_use: Callable[[], Awaitable[EpochUse | None]]
-    files_of: Callable[[str], ListedFiles]
-    mirror_of: Callable[[str], ListedMirror]
-    _: KW_ONLY
-    clock: Clock
-    scan_interval_s: float
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        read_use: Callable[[], Awaitable[EpochUse | None]],
+        files_of: Callable[[str], ListedFiles],
+        mirror_of: Callable[[str], ListedMirror],
+        *,
+        clock: Clock,
+        scan_interval_s: float,
+    ) -> None:
+        self._read_use = read_use
+        self._files_of = files_of
+        self._mirror_of = mirror_of
+        self._clock = clock
+        self._scan_interval_s = scan_interval_s
         self._listing: _Listing | None = None
         self._oldest_ms: int | None = None
         self.files = self.size_bytes = self.deleted_files = 0
@@ -97,20 +102,20 @@ class EpochCollector:
     @property
     def oldest_age_ms(self) -> int:
         """The age of the oldest listed file that is not deleted yet, or 0 without one."""
-        return 0 if self._oldest_ms is None else max(0, self.clock.now_ms() - self._oldest_ms)
+        return 0 if self._oldest_ms is None else max(0, self._clock.now_ms() - self._oldest_ms)
 
     async def collect(self) -> None:
         """Lists the store if that is due, and deletes what is listed and no longer needed."""
-        if (use := await self.read_use()) is None:
+        if (use := await self._read_use()) is None:
             return
-        store = self.files_of(wal_namespace(use.cluster_id))
-        mirror = self.mirror_of(use.cluster_id)
+        store = self._files_of(wal_namespace(use.cluster_id))
+        mirror = self._mirror_of(use.cluster_id)
         listing = self._listing
         if listing is None or self._is_due(listing, use):
             listing = self._listing = await self._list(use, store, mirror)
             self._count(listing)
             # A listing can take minutes, in which the database may have been replaced.
-            if (use := await self.read_use()) is None or use.cluster_id != listing.use.cluster_id:
+            if (use := await self._read_use()) is None or use.cluster_id != listing.use.cluster_id:
                 return
         try:
             await self._delete_free(use, listing, store, mirror)
@@ -140,7 +145,7 @@ class EpochCollector:
             return True
         least_s = _UNCHANGED_PAUSE_S if use == listing.use else 0
         pause_s = max(listing.count / _LISTED_PER_S, least_s)
-        return self.clock.monotonic_s() - listing.listed_s >= min(pause_s, self.scan_interval_s)
+        return self._clock.monotonic_s() - listing.listed_s >= min(pause_s, self._scan_interval_s)
 
     async def _list(self, use: EpochUse, store: ListedFiles, mirror: ListedMirror) -> _Listing:
         """Lists the store. It deletes in between whenever the listing is full, so that its size does not limit the rate of deletions."""
@@ -152,11 +157,11 @@ class EpochCollector:
                     await self._make_room(listing, store, mirror)
         listing.objects = set(await mirror.objects())
         listing.count = len(listing.files) + listing.other_files + len(listing.objects)
-        listing.listed_s = self.clock.monotonic_s()
+        listing.listed_s = self._clock.monotonic_s()
         return listing
 
     async def _make_room(self, listing: _Listing, store: ListedFiles, mirror: ListedMirror) -> None:
-        use = await self.read_use()
+        use = await self._read_use()
         if use is not None and use.cluster_id == listing.use.cluster_id:
             is_free = cache(use.is_free)
             if any(is_free(file_id.epoch) for file_id in listing.files):

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final
 
 import grpc.aio
@@ -29,36 +28,44 @@ _DATA: Final = pb.FetchResponse.DATA_FIELD_NUMBER
 _SHARE_FOR_RETRIES: Final = 0.8
 
 
-@dataclass(eq=False, repr=False)
 class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     """Serves `aquifer.manager.v1`.
 
     `default_timeout_s` applies to callers without a deadline. A broker can register only if it agrees on `uses_metadata_topic`.
     """
 
-    manager: RemoteLogManager
-    fetches: FetchService
-    timestamps: OffsetForTimestamp
-    _: KW_ONLY
-    incarnation: str
-    default_timeout_s: float
-    uses_metadata_topic: bool = False
+    def __init__(
+        self,
+        manager: RemoteLogManager,
+        fetches: FetchService,
+        timestamps: OffsetForTimestamp,
+        *,
+        incarnation: str,
+        default_timeout_s: float,
+        uses_metadata_topic: bool = False,
+    ) -> None:
+        self._manager = manager
+        self._fetches = fetches
+        self._timestamps = timestamps
+        self._incarnation = incarnation
+        self._default_timeout_s = default_timeout_s
+        self._uses_metadata_topic = uses_metadata_topic
 
     async def RegisterBroker(
         self, request: pb.RegisterBrokerRequest, context: Context
     ) -> pb.RegisterBrokerResponse:
         check_same_backend(
             broker_uses_topic=request.uses_metadata_topic,
-            manager_uses_topic=self.uses_metadata_topic,
+            manager_uses_topic=self._uses_metadata_topic,
         )
-        lease_ms = self.manager.register_broker(
+        lease_ms = self._manager.register_broker(
             request.broker_id, request.incarnation, request.broker_log_address
         )
-        self.manager.limit_copies(request.broker_id, request.copy_max_bytes_per_second or None)
+        self._manager.limit_copies(request.broker_id, request.copy_max_bytes_per_second or None)
         return pb.RegisterBrokerResponse(
             lease_ms=lease_ms,
-            manager_incarnation=self.incarnation,
-            uses_metadata_topic=self.uses_metadata_topic,
+            manager_incarnation=self._incarnation,
+            uses_metadata_topic=self._uses_metadata_topic,
             limits_copies=True,
         )
 
@@ -66,14 +73,14 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         self, request: pb.HeartbeatRequest, context: Context
     ) -> pb.HeartbeatResponse:
         rolled = [convert.tip_from_pb(tip) for tip in request.rolled]
-        lease_ms = self.manager.heartbeat(request.broker_id, request.incarnation, rolled)
-        self.manager.limit_copies(request.broker_id, request.copy_max_bytes_per_second or None)
+        lease_ms = self._manager.heartbeat(request.broker_id, request.incarnation, rolled)
+        self._manager.limit_copies(request.broker_id, request.copy_max_bytes_per_second or None)
         return pb.HeartbeatResponse(lease_ms=lease_ms)
 
     async def OnLeadershipChange(
         self, request: pb.OnLeadershipChangeRequest, context: Context
     ) -> pb.OnLeadershipChangeResponse:
-        self.manager.on_leadership_change(
+        self._manager.on_leadership_change(
             request.broker_id,
             request.incarnation,
             [role_from_pb(role, "leaders", is_leader=True) for role in request.leaders],
@@ -84,7 +91,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def OnTopicConfigChange(
         self, request: pb.OnTopicConfigChangeRequest, context: Context
     ) -> pb.OnTopicConfigChangeResponse:
-        self.manager.on_topic_config_change(
+        self._manager.on_topic_config_change(
             {
                 convert.uuid_from_pb(change.topic_id, "topic_id"): topic_config_from_pb(
                     change.config
@@ -97,7 +104,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def StopPartitions(
         self, request: pb.StopPartitionsRequest, context: Context
     ) -> pb.StopPartitionsResponse:
-        await self.manager.stop_partitions(
+        await self._manager.stop_partitions(
             request.broker_id,
             [convert.tip_from_pb(tip) for tip in request.partitions],
             delete_remote=request.delete_remote,
@@ -108,7 +115,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         self, request: pb.FetchRequest, context: Context
     ) -> AsyncIterator[pb.FetchResponse]:
         wanted = messages.fetch_request_from_pb(request)
-        pieces = self.fetches.fetch(wanted, self._time_left_s(context))
+        pieces = self._fetches.fetch(wanted, self._time_left_s(context))
         async with aclosing(pieces):
             async for piece in pieces:
                 if isinstance(piece, FetchPlan):
@@ -121,20 +128,20 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         self, request: pb.PlanFetchRequest, context: Context
     ) -> pb.PlanFetchResponse:
         wanted = messages.plan_request_from_pb(request)
-        plan = await self.fetches.plan(wanted, self._time_left_s(context))
+        plan = await self._fetches.plan(wanted, self._time_left_s(context))
         return pb.PlanFetchResponse(plan=fetch_plan_to_pb(plan))
 
     async def FindOffsetForTimestamp(
         self, request: pb.FindOffsetForTimestampRequest, context: Context
     ) -> pb.FindOffsetForTimestampResponse:
         query = messages.timestamp_query_from_pb(request)
-        found = await self.timestamps.find(query, self._time_left_s(context))
+        found = await self._timestamps.find(query, self._time_left_s(context))
         return messages.found_offset_to_pb(found)
 
     async def DeleteRecords(
         self, request: pb.DeleteRecordsRequest, context: Context
     ) -> pb.DeleteRecordsResponse:
-        self.manager.delete_records(
+        self._manager.delete_records(
             messages.tip_of(request), request.leader_epoch, request.log_start_offset
         )
         return pb.DeleteRecordsResponse()
@@ -142,7 +149,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def CopySegmentAgain(
         self, request: pb.CopySegmentAgainRequest, context: Context
     ) -> pb.CopySegmentAgainResponse:
-        await self.manager.repairs.copy_again(
+        await self._manager.repairs.copy_again(
             messages.tip_of(request), request.leader_epoch, request.base_offset
         )
         return pb.CopySegmentAgainResponse()
@@ -151,20 +158,20 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         self, request: pb.DiscardSegmentRequest, context: Context
     ) -> pb.DiscardSegmentResponse:
         segment = convert.segment_metadata_from_pb(request.metadata)
-        await self.manager.repairs.discard(segment, request.leader_epoch)
+        await self._manager.repairs.discard(segment, request.leader_epoch)
         return pb.DiscardSegmentResponse()
 
     async def DescribePartition(
         self, request: pb.DescribePartitionRequest, context: Context
     ) -> pb.DescribePartitionResponse:
-        view = await self.manager.describe_partition(messages.tip_of(request))
+        view = await self._manager.describe_partition(messages.tip_of(request))
         return pb.DescribePartitionResponse(partition=messages.view_to_pb(view))
 
     async def DescribeLogEnds(
         self, request: pb.DescribeLogEndsRequest, context: Context
     ) -> pb.DescribeLogEndsResponse:
         SOURCE_RANGES.check(len(request.partitions))
-        logs = await self.manager.current_logs(list(map(convert.tip_from_pb, request.partitions)))
+        logs = await self._manager.current_logs(list(map(convert.tip_from_pb, request.partitions)))
         return pb.DescribeLogEndsResponse(
             ends=[
                 pb.LeaderLogEnd(
@@ -180,18 +187,18 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         self, request: pb.ListPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.ListPartitionsResponse]:
         if request.brief:
-            up_to_date, views = self.manager.list_briefly(request.topic)
+            up_to_date, views = self._manager.list_briefly(request.topic)
             for response in messages.up_to_date_pages(up_to_date):
                 yield response
         else:
-            views = self.manager.list_partitions(request.topic)
+            views = self._manager.list_partitions(request.topic)
         for page in messages.view_pages(views):
             yield pb.ListPartitionsResponse(partitions=page)
 
     async def WatchPartitions(
         self, request: pb.WatchPartitionsRequest, context: Context
     ) -> AsyncIterator[pb.WatchPartitionsResponse]:
-        changes = self.manager.watch_partitions(request.topic)
+        changes = self._manager.watch_partitions(request.topic)
         async with aclosing(changes):
             async for views in changes:
                 for page in messages.view_pages(views):
@@ -202,18 +209,18 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
         if kind is TaskType.SCRUB:
             deep, heal = messages.scrub_options_from_pb(request)
             gaps = [range(gap.start_offset, gap.end_offset) for gap in request.gaps]
-            outcome = await self.manager.scrub(
+            outcome = await self._manager.scrub(
                 tip, deep=deep, heal=heal, discard_lost=request.discard_lost, gaps=gaps
             )
         else:
-            outcome = await self.manager.run_task(tip, kind, dry_run=request.dry_run)
+            outcome = await self._manager.run_task(tip, kind, dry_run=request.dry_run)
         actions = first_that_fit(map(messages.action_to_pb, outcome.actions))
         return pb.RunTaskResponse(
             actions=actions, more=outcome.more_work or len(actions) < len(outcome.actions)
         )
 
     async def Explain(self, request: pb.ExplainRequest, context: Context) -> pb.ExplainResponse:
-        explanations = await self.manager.explain(
+        explanations = await self._manager.explain(
             messages.tip_of(request),
             offset=request.offset if request.HasField("offset") else None,
             segment_id=convert.uuid_from_pb(request.segment_id, "segment_id")
@@ -227,7 +234,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def PauseTasks(
         self, request: pb.PauseTasksRequest, context: Context
     ) -> pb.PauseTasksResponse:
-        durable = await self.manager.pause_tasks(
+        durable = await self._manager.pause_tasks(
             convert.pause_targets_from_pb(request.partitions, request.topics),
             paused_by=request.paused_by,
             reason=request.reason,
@@ -237,7 +244,7 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def ResumeTasks(
         self, request: pb.ResumeTasksRequest, context: Context
     ) -> pb.ResumeTasksResponse:
-        durable = await self.manager.resume_tasks(
+        durable = await self._manager.resume_tasks(
             convert.pause_targets_from_pb(request.partitions, request.topics)
         )
         return pb.ResumeTasksResponse(durable=durable)
@@ -245,4 +252,4 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     def _time_left_s(self, context: Context) -> float:
         """Time available for retries, leaving enough to report the last error."""
         remaining_s = context.time_remaining()
-        return self.default_timeout_s if remaining_s is None else remaining_s * _SHARE_FOR_RETRIES
+        return self._default_timeout_s if remaining_s is None else remaining_s * _SHARE_FOR_RETRIES

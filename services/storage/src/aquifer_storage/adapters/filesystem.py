@@ -8,7 +8,6 @@ import sys
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar
 from uuid import uuid4
@@ -267,36 +266,38 @@ class FilesystemObjectStore:
         return written_ms
 
 
-@dataclass(eq=False, repr=False)
 class _FileUpload:
     """A file that is written in parts; implements `domain.ports.ObjectUpload`."""
 
-    store: FilesystemObjectStore
-    key: str
-    path: Path
-    target: Path
-    part_size_bytes: int
+    def __init__(
+        self, store: FilesystemObjectStore, key: str, path: Path, target: Path, part_size_bytes: int
+    ) -> None:
+        self._store = store
+        self._key = key
+        self._path = path
+        self._target = target
+        self._part_size_bytes = part_size_bytes
 
     async def put_part(self, number: int, data: Buffer) -> None:
-        position = (number - 1) * self.part_size_bytes
+        position = (number - 1) * self._part_size_bytes
         with self._not_gone():
-            await self.store.request(
-                "upload_part", self.key, lambda: _write_at(self.path, position, data), len(data)
+            await self._store.request(
+                "upload_part", self._key, lambda: _write_at(self._path, position, data), len(data)
             )
 
     async def complete(self) -> bool:
         with self._not_gone():
-            done = await self.store.request(
+            done = await self._store.request(
                 "complete_upload",
-                self.key,
-                lambda: self.store.publish(self.path, self.target, replace=False),
+                self._key,
+                lambda: self._store.publish(self._path, self._target, replace=False),
             )
         await self.abort()
         return done
 
     async def abort(self) -> None:
-        await self.store.request(
-            "abort_upload", self.key, lambda: self.path.unlink(missing_ok=True)
+        await self._store.request(
+            "abort_upload", self._key, lambda: self._path.unlink(missing_ok=True)
         )
 
     @contextmanager
@@ -306,7 +307,7 @@ class _FileUpload:
             yield
         except RemoteResourceNotFoundError as error:
             raise ConcurrentUpdateError(
-                f"the upload of {self.key} was aborted: {error.message}"
+                f"the upload of {self._key} was aborted: {error.message}"
             ) from error
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
@@ -34,18 +33,27 @@ if TYPE_CHECKING:
 _BATCH_BYTES: Final = 128 * 1024
 
 
-@dataclass(eq=False, repr=False)
 class RemoteStorageServicer(RemoteStorageServiceServicer):
     """Serves a RemoteStorage."""
 
-    storage: RemoteStorage
-    _: KW_ONLY
-    backend: str
-    store_check: StoreCheck
-    location: str = ""
-    read_only: bool = False
-    bulk_listing: BulkListing | None = None
-    remains: Remains | None = None
+    def __init__(
+        self,
+        storage: RemoteStorage,
+        *,
+        backend: str,
+        store_check: StoreCheck,
+        location: str = "",
+        read_only: bool = False,
+        bulk_listing: BulkListing | None = None,
+        remains: Remains | None = None,
+    ) -> None:
+        self._storage = storage
+        self._backend = backend
+        self._store_check = store_check
+        self._location = location
+        self._read_only = read_only
+        self._bulk_listing = bulk_listing
+        self._remains = remains
 
     async def CopyLogSegmentData(
         self, request_iterator: AsyncIterator[pb.CopyLogSegmentDataRequest], context: Context
@@ -54,7 +62,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         stream = CopyStream(aiter(request_iterator))
         metadata = await stream.begin()
         await stream.await_data()
-        result = await self.storage.copy_received(metadata, stream.small_bytes, stream.receive)
+        result = await self._storage.copy_received(metadata, stream.small_bytes, stream.receive)
         return storage_convert.copy_result_to_pb(result)
 
     async def FetchLogSegment(
@@ -63,7 +71,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         metadata = convert.segment_metadata_from_pb(request.metadata)
         end = request.end_position if request.HasField("end_position") else None
         position = request.start_position
-        chunks = self.storage.fetch_log_segment(
+        chunks = self._storage.fetch_log_segment(
             metadata, position, end, may_continue=request.may_continue
         )
         async with aclosing(chunks):
@@ -81,7 +89,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             else None
         )
         async with aclosing(
-            self.storage.fetch_positioned_records(
+            self._storage.fetch_positioned_records(
                 convert.segment_metadata_from_pb(request.metadata),
                 request.fetch_offset,
                 request.max_bytes,
@@ -99,9 +107,9 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         metadata = convert.segment_metadata_from_pb(request.metadata)
         index_type = convert.index_type_from_pb(request.index_type)
         if request.for_seeking and index_type is IndexType.OFFSET:
-            data = await self.storage.fetch_seek_index(metadata)
+            data = await self._storage.fetch_seek_index(metadata)
         else:
-            data = await self.storage.fetch_index(metadata, index_type)
+            data = await self._storage.fetch_index(metadata, index_type)
         for piece in encoded_pieces(pb.FetchIndexResponse, 0, data):
             yield piece
 
@@ -109,14 +117,14 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         self, request: pb.DeleteLogSegmentDataRequest, context: Context
     ) -> pb.DeleteLogSegmentDataResponse:
         metadata = convert.segment_metadata_from_pb(request.metadata)
-        await self.storage.delete_log_segment_data(metadata)
+        await self._storage.delete_log_segment_data(metadata)
         return pb.DeleteLogSegmentDataResponse()
 
     async def DeleteRemains(
         self, request: pb.DeleteRemainsRequest, context: Context
     ) -> pb.DeleteRemainsResponse:
         partition = convert.tip_from_pb(request.topic_id_partition)
-        if remains := self.remains:  # Without the metadata service, nothing proves them unwanted.
+        if remains := self._remains:  # Without the metadata service, nothing proves them unwanted.
             await (remains.delete_superseded if request.superseded else remains.delete)(partition)
         return pb.DeleteRemainsResponse()
 
@@ -124,26 +132,26 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         self, request: pb.DescribeSegmentRequest, context: Context
     ) -> pb.DescribeSegmentResponse:
         metadata = convert.segment_metadata_from_pb(request.metadata)
-        stored = await self.storage.describe_segment(metadata)
+        stored = await self._storage.describe_segment(metadata)
         return pb.DescribeSegmentResponse(segment=convert.stored_segment_to_pb(stored))
 
     async def VerifySegment(
         self, request: pb.VerifySegmentRequest, context: Context
     ) -> AsyncIterator[pb.VerifySegmentResponse]:
         metadata = convert.segment_metadata_from_pb(request.metadata)
-        async for progress in self.storage.verify_segment(metadata):
+        async for progress in self._storage.verify_segment(metadata):
             yield storage_convert.verify_progress_to_pb(progress)
 
     async def ListStoredSegments(
         self, request: pb.ListStoredSegmentsRequest, context: Context
     ) -> AsyncIterator[pb.ListStoredSegmentsResponse]:
-        if not (request.in_bulk and self.bulk_listing):
-            async for stored, owner in self.storage.list_owned_segments(request.prefix):
+        if not (request.in_bulk and self._bulk_listing):
+            async for stored, owner in self._storage.list_owned_segments(request.prefix):
                 yield _listed(stored, owner)
             return
         batch, size_bytes = pb.ListStoredSegmentsResponse(), 0
         try:
-            async with aclosing(self.bulk_listing.list(request.prefix)) as listing:
+            async with aclosing(self._bulk_listing.list(request.prefix)) as listing:
                 async for found in listing:
                     batch.batch.append(_listed(found.stored_segment(), found.manifest.owner))
                     size_bytes += batch.batch[-1].ByteSize()
@@ -161,7 +169,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         self, request: pb.RewrapSegmentRequest, context: Context
     ) -> pb.RewrapSegmentResponse:
         metadata = convert.segment_metadata_from_pb(request.metadata)
-        done = await self.storage.rewrap_segment(metadata)
+        done = await self._storage.rewrap_segment(metadata)
         return pb.RewrapSegmentResponse(
             previous_key_id=done.previous_key_id, key_id=done.key_id, is_rewrapped=done.is_rewrapped
         )
@@ -171,7 +179,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     ) -> AsyncIterator[pb.WarmSegmentResponse]:
         metadata = convert.segment_metadata_from_pb(request.metadata)
         end = request.end_position if request.HasField("end_position") else None
-        warming = self.storage.warm_segment(metadata, request.start_position, end)
+        warming = self._storage.warm_segment(metadata, request.start_position, end)
         async with aclosing(warming) as steps:
             async for step in steps:
                 yield pb.WarmSegmentResponse(
@@ -181,9 +189,9 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def CheckStore(
         self, request: pb.CheckStoreRequest, context: Context
     ) -> AsyncIterator[pb.CheckStoreResponse]:
-        if self.read_only:
+        if self._read_only:
             refuse_write()
-        async with aclosing(self.store_check.run(request.names)) as results:
+        async with aclosing(self._store_check.run(request.names)) as results:
             async for result in results:
                 yield check_result_to_pb(result)
 
@@ -192,16 +200,16 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     ) -> pb.WaiveSafeguardResponse:
         if request.safeguard not in set(Safeguard):
             raise InvalidRequestError(f"the safeguard must be one of {', '.join(Safeguard)}")
-        if (safeguards := self.storage.safeguards) is None:
+        if (safeguards := self._storage.safeguards) is None:
             refuse_write()
-        await self.storage.require_identity()
+        await self._storage.require_identity()
         was_required = await safeguards.waive(Safeguard(request.safeguard))
         return pb.WaiveSafeguardResponse(was_required=was_required)
 
     async def ListKeyReferences(
         self, request: pb.ListKeyReferencesRequest, context: Context
     ) -> AsyncIterator[pb.ListKeyReferencesResponse]:
-        async with aclosing(self.storage.key_references()) as references:
+        async with aclosing(self._storage.key_references()) as references:
             async for reference in references:
                 yield pb.ListKeyReferencesResponse(
                     key_id=reference.key_id, kind=reference.kind, object_key=reference.object_key
@@ -213,17 +221,17 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         return pb.GetCapabilitiesResponse(
             max_message_data_bytes=MAX_DATA_BYTES,
             max_segment_bytes=MAX_SEGMENT_BYTES,
-            backend=self.backend,
-            compression=self.storage.options.codec,
-            encryption=self.storage.encryption,
-            chunk_size_bytes=self.storage.options.chunk_size_bytes,
+            backend=self._backend,
+            compression=self._storage.options.codec,
+            encryption=self._storage.encryption,
+            chunk_size_bytes=self._storage.options.chunk_size_bytes,
             version=__version__,
-            location=self.location,
-            verifies_store=self.storage.identity is not None,
-            store_mismatch=self.storage.refusal or "",
-            active_key_id=await self.storage.active_key_id() or "",
-            key_ids=await self.storage.key_ids(),
-            read_only=self.read_only,
+            location=self._location,
+            verifies_store=self._storage.identity is not None,
+            store_mismatch=self._storage.refusal or "",
+            active_key_id=await self._storage.active_key_id() or "",
+            key_ids=await self._storage.key_ids(),
+            read_only=self._read_only,
             knows_mirror_keys=True,
             has_trash=True,
         )

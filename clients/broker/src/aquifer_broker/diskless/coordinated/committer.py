@@ -106,7 +106,6 @@ class _Pending:
             self.timer = None
 
 
-@dataclass(eq=False, repr=False)
 class CoordinatorCommitter:
     """Commits the batches of one shard, as a `Committer` does. One request is in flight; the batches that arrive meanwhile share the next.
 
@@ -116,12 +115,17 @@ class CoordinatorCommitter:
     `max_stalled` returns the shard's share of the WAL buffer, in batches. The shard may exceed it for a second.
     """
 
-    client: CoordinatorClient
-    tasks: TaskOwner
-    on_committed: Callable[[LogKey, int], None]
-    max_stalled: Callable[[], float]
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        client: CoordinatorClient,
+        tasks: TaskOwner,
+        on_committed: Callable[[LogKey, int], None],
+        max_stalled: Callable[[], float],
+    ) -> None:
+        self._client = client
+        self._tasks = tasks
+        self._on_committed = on_committed
+        self._max_stalled = max_stalled
         self._is_stalled = False
         self._shedding: asyncio.TimerHandle | None = None
         self._in_flight: Sequence[_Pending] = ()
@@ -143,7 +147,7 @@ class CoordinatorCommitter:
         """Returns the error for new batches after a long outage, or while a shard that is down or slow has its share of the buffer."""
         if self.is_failing and self._loop.time() >= self._failing_since_s + _PATIENCE_S:
             return CommitResult(ErrorCode.kafka_storage_error, self._failure)
-        if (self._is_stalled or self.is_failing) and len(self._pending) >= self.max_stalled():
+        if (self._is_stalled or self.is_failing) and len(self._pending) >= self._max_stalled():
             return _STALLED
         return None
 
@@ -177,7 +181,7 @@ class CoordinatorCommitter:
         self._changed.set()
         if not self._is_sending:
             self._is_sending = True
-            self.tasks.start(self._send_all())
+            self._tasks.start(self._send_all())
 
     def abandon(self, stored: Coordinates) -> None:
         """See `Committer`."""
@@ -186,7 +190,7 @@ class CoordinatorCommitter:
 
     def _watch_backlog(self) -> None:
         """Schedules `_shed` once the batches exceed the shard's share, and cancels it once they fall below."""
-        surplus = len(self._pending) - self.max_stalled()
+        surplus = len(self._pending) - self._max_stalled()
         if surplus > 0 and self._shedding is None:
             delay_s = 0 if self._is_stalled else _STALLED_S
             self._shedding = self._loop.call_later(delay_s, self._shed)
@@ -198,7 +202,7 @@ class CoordinatorCommitter:
     def _shed(self) -> None:
         """Fails the newest batches beyond the shard's share, because other shards' batches may be waiting for their room."""
         self._shedding, self._is_stalled = None, True
-        in_flight, max_stalled = set(self._in_flight), self.max_stalled()
+        in_flight, max_stalled = set(self._in_flight), self._max_stalled()
         for pending in reversed(tuple(self._pending.values())):
             if len(self._pending) > max_stalled and pending not in in_flight:
                 self._complete(pending, _STALLED_IN_DOUBT if pending.is_in_doubt else _STALLED)
@@ -274,7 +278,7 @@ class CoordinatorCommitter:
             )
         self._in_flight = due
         try:
-            results = await self.client.commit(commits, ids)
+            results = await self._client.commit(commits, ids)
         except AquiferError as error:
             self._note_failure(due, now_s, error)
             return
@@ -287,7 +291,7 @@ class CoordinatorCommitter:
             code, base_offset, time_ms, log_start_offset = result
             if not code:
                 produced_bytes[pending.topic] += pending.stored.size_bytes
-                self.on_committed(
+                self._on_committed(
                     pending.commit.key, base_offset + pending.header[Field.LAST_OFFSET_DELTA] + 1
                 )
                 if has_unverified:

@@ -5,7 +5,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
@@ -55,26 +54,32 @@ Append = Callable[[Replica, CommitRequest], Awaitable[AppendInfo]]
 _Commits = Sequence[tuple[CommitRequest, Coordinates]]
 
 
-@dataclass(eq=False, repr=False)
 class CommitHandler:
     """Serves commit requests. One task appends the batches of a request. A batch that has to wait gets its own, so it delays no other.
 
     Every batch gets its result as soon as it has one.
     """
 
-    view: ClusterView
-    partitions: HostedPartitions
-    append: Append
-    results: Outbox
-    _: KW_ONLY
-    tasks: TaskOwner
-    downloads: WalDownloads
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        view: ClusterView,
+        partitions: HostedPartitions,
+        append: Append,
+        results: Outbox,
+        *,
+        tasks: TaskOwner,
+        downloads: WalDownloads,
+    ) -> None:
+        self._view = view
+        self._partitions = partitions
+        self._append = append
+        self._results = results
+        self._tasks = tasks
+        self._downloads = downloads
         self._in_progress: set[tuple[Coordinates, int]] = set()
         self._unknown = UnknownProducers()
         self._new_logs: WeakValueDictionary[TopicIdPartition, asyncio.Event] = WeakValueDictionary()
-        self.partitions.on_role_changed(self._on_role_changed)
+        partitions.on_role_changed(self._on_role_changed)
 
     async def receive(self, sender: int, payload: memoryview) -> bytes:
         """Handles COMMIT_BATCHES."""
@@ -86,7 +91,7 @@ class CommitHandler:
                 self._in_progress.add(key)
                 fresh.append((commit, stored))
         if fresh:
-            self.tasks.start(self._serve_request(sender, fresh))
+            self._tasks.start(self._serve_request(sender, fresh))
         return b""
 
     async def _serve_request(self, sender: int, commits: _Commits) -> None:
@@ -118,12 +123,12 @@ class CommitHandler:
                 self._in_progress.discard((stored, commit.leader_epoch))
                 continue
             if appended is None:
-                alone.append(self.tasks.start(self._serve_alone(sender, commit, stored)))
+                alone.append(self._tasks.start(self._serve_alone(sender, commit, stored)))
                 continue
             partition, info = appended
             if not info.duplicate:
                 produced_bytes[partition.topic_id_partition.topic] += stored.size_bytes
-                self.downloads.expect_soon(*stored[:3])
+                self._downloads.expect_soon(*stored[:3])
             if commit.options.acks_all or not partition.acknowledge_early(info.last_offset):
                 on_outcome = partial(in_trace, _replicated, reply, info)
                 replication.add(partition, info.last_offset, commit.leader_epoch, on_outcome)
@@ -136,24 +141,24 @@ class CommitHandler:
 
     def _reply(self, sender: int, stored: Coordinates, epoch: int, result: CommitResult) -> None:
         self._in_progress.discard((stored, epoch))
-        self.results.post(sender, encode_result(stored, result))
+        self._results.post(sender, encode_result(stored, result))
 
     async def _commit(
         self, commit: CommitRequest, stored: Coordinates, *, may_wait: bool
     ) -> tuple[Replica, AppendInfo] | None:
         """Appends one placeholder, or finds its earlier append. Returns None if it would have to wait and may not."""
         epoch = commit.leader_epoch
-        partition = self.partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
+        partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
         if partition is ErrorCode.not_leader_or_follower:
             if not may_wait:
                 return None
             await self._await_new_log(commit)
-            partition = self.partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
+            partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
         # Without tiering, this broker has not applied the topic's configuration yet.
         if isinstance(partition, ErrorCode) or not partition.log.config.copied_to_remote:
             raise NotLeaderError(f"this broker does not lead the partition in epoch {epoch}")
         # The view that made this broker the leader has the WAL floor of that moment or a later one (wal.md, W2).
-        partition.log.diskless.raise_floor(self.view.wal_floor)
+        partition.log.diskless.raise_floor(self._view.wal_floor)
         if (info := partition.log.diskless.find(stored)) is not None:
             return partition, info
         _check_history(partition, commit)
@@ -162,14 +167,14 @@ class CommitHandler:
             return None
         if not is_ready:
             await self._await_predecessor(partition, commit, stored)
-        return partition, await self.append(partition, commit)
+        return partition, await self._append(partition, commit)
 
     async def _await_new_log(self, commit: CommitRequest) -> None:
         """Waits while this broker creates a new partition's log.
 
         A refusal would make producers refresh metadata and upload again, which starves the creation.
         """
-        topic = self.view.topic_by_id(commit.topic_id)
+        topic = self._view.topic_by_id(commit.topic_id)
         if topic is None or (info := topic.partition(commit.partition)) is None:
             return
         # Commits go to the leader of their epoch.

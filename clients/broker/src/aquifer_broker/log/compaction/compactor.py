@@ -53,7 +53,6 @@ class _RoundAbortedError(Exception):
     """The log changed in a way that invalidates the round."""
 
 
-@dataclass(eq=False, repr=False)
 class LogCompactor:
     """Compacts one log, one round at a time.
 
@@ -61,29 +60,34 @@ class LogCompactor:
     held only to swap a finished segment in, after checking that its sources are unchanged.
     """
 
-    state: LogState
-    guard: LogGuard
-    lock: asyncio.Lock
-    resources: Callable[[], LogResources]
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        state: LogState,
+        guard: LogGuard,
+        lock: asyncio.Lock,
+        resources: Callable[[], LogResources],
+    ) -> None:
+        self._state = state
+        self._guard = guard
+        self._lock = lock
+        self._resources = resources
         self._corrupt = False
         self._truncated_at = LONG_MAX
         self._round_end = 0
-        self._directory = self.state.directory
+        self._directory = state.directory
         self._task: asyncio.Task[object] | None = None
         self._throttle = TokenBucket(None)
 
     async def before_truncation(self, offset: int) -> None:
         """Aborts a round that reaches `offset` and lowers the checkpoint. The caller holds the lock."""
-        state = self.state
+        state = self._state
         self._truncated_at = min(self._truncated_at, offset)
         if offset < state.cleaned.first_dirty_offset:
             state.cleaned = await on_disk(CleanerCheckpoint().save, state.directory)
 
     async def compact(self, settings: CleanerSettings) -> bool:
         """Runs a round if one is due; returns whether one completed. A failure is logged."""
-        state = self.state
+        state = self._state
         if not self._enabled():
             return False
         self._truncated_at, self._directory = LONG_MAX, state.directory
@@ -114,10 +118,10 @@ class LogCompactor:
 
     def _enabled(self) -> bool:
         """Whether the log may be compacted. During a conversion it must stay as it was when it was compared with remote storage."""
-        config = self.state.config
+        config = self._state.config
         return (
             config.compact
-            and self.guard.online
+            and self._guard.online
             and not (config.aquifer_expiration_paused or config.is_converting or self._corrupt)
         )
 
@@ -125,7 +129,7 @@ class LogCompactor:
         return (
             self._enabled()
             and self._truncated_at >= self._round_end
-            and self._directory is self.state.directory
+            and self._directory is self._state.directory
             and not (self._task and self._task.cancelling())
         )
 
@@ -134,10 +138,10 @@ class LogCompactor:
             raise _RoundAbortedError
 
     def _first_dirty_offset(self) -> int:
-        return max(self.state.cleaned.first_dirty_offset, self.state.log_start_offset)
+        return max(self._state.cleaned.first_dirty_offset, self._state.log_start_offset)
 
     def _is_overdue(self, segment: LogSegment, now_ms: int) -> bool:
-        lag_ms = self.state.config.max_compaction_lag_ms
+        lag_ms = self._state.config.max_compaction_lag_ms
         if lag_ms >= now_ms or (first := next_batch(segment.log_file, 0)) is None:
             return False
         return (
@@ -147,13 +151,13 @@ class LogCompactor:
 
     async def _due_segments(self) -> list[LogSegment]:
         """The segments to compact, from the first one; empty if no round is due."""
-        state, now_ms = self.state, expiry_time_ms(self.resources().clock)
-        with self.guard:
-            if not self.lock.locked() and self._is_overdue(state.segments.active, now_ms):
-                roll_log(state, self.resources(), state.log_end_offset)
+        state, now_ms = self._state, expiry_time_ms(self._resources().clock)
+        with self._guard:
+            if not self._lock.locked() and self._is_overdue(state.segments.active, now_ms):
+                roll_log(state, self._resources(), state.log_end_offset)
             await flush_log(state, state.segments.active.base_offset)
         # A record may replace an older one only if it is committed and survives a power failure.
-        async with self.lock:
+        async with self._lock:
             bound = min(state.last_stable_offset, state.checkpointed_recovery_point)
         min_lag_ms = state.config.min_compaction_lag_ms
         segments, dirty = [], []
@@ -174,15 +178,15 @@ class LogCompactor:
         return segments if due and bound >= state.cleaned.first_dirty_offset else []
 
     async def _run(self, segments: Sequence[LogSegment], settings: CleanerSettings) -> None:
-        state, start, started_s = self.state, self._first_dirty_offset(), time.monotonic()
+        state, start, started_s = self._state, self._first_dirty_offset(), time.monotonic()
         self._round_end = state.end_of(segments[-1])
         high_watermark, stable_offset = state.high_watermark, state.last_stable_offset
         if high_watermark > self._round_end:
             # The round may drop its last batch. If a power failure then took the batches after it,
             # no consumer or follower could reach the log end.
-            with self.guard:
+            with self._guard:
                 await flush_log(state, high_watermark)
-        clock = self.resources().clock
+        clock = self._resources().clock
         now_ms = expiry_time_ms(clock)
         batches = BatchFilter(
             end_offset=self._round_end,
@@ -214,16 +218,16 @@ class LogCompactor:
             [segment for segment in segments if segment.base_offset < batches.end_offset]
         ):
             staged = await on_disk(self._rewrite, group, batches)
-            async with self.lock:
+            async with self._lock:
                 self._check()
                 if any(state.segments.get(segment.base_offset) is not segment for segment in group):
                     raise _RoundAbortedError
                 if staged is not None:
-                    with self.guard:
+                    with self._guard:
                         await on_disk(state.note_compacted)
-                        await swap_segments(state, self.resources(), group, staged)
+                        await swap_segments(state, self._resources(), group, staged)
                     removed_bytes += _size(group) - staged.size_bytes
-        async with self.lock:
+        async with self._lock:
             self._check()
             state.cleaned = CleanerCheckpoint(batches.end_offset, batches.next_horizon_ms)
             await on_disk(state.cleaned.save, state.directory)
@@ -266,8 +270,8 @@ class LogCompactor:
             group = groups[-1] if groups else []
             if (
                 0 < len(group) < _MAX_GROUP_SEGMENTS
-                and _size(group) + segment.size_bytes <= self.state.config.segment_bytes
-                and self.state.end_of(segment) - group[0].base_offset <= INT_MAX
+                and _size(group) + segment.size_bytes <= self._state.config.segment_bytes
+                and self._state.end_of(segment) - group[0].base_offset <= INT_MAX
             ):
                 group.append(segment)
             else:
@@ -303,7 +307,7 @@ class LogCompactor:
         staged = LogSegment(
             staging,
             group[0].base_offset,
-            self.state.config,
+            self._state.config,
             now_ms=group[0].created_ms,
             create=True,
         )

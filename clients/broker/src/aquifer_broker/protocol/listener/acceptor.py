@@ -9,7 +9,6 @@ import ssl
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import structlog
@@ -53,19 +52,25 @@ class _Opening:
             self.socket.shutdown(socket.SHUT_RDWR)
 
 
-@dataclass(eq=False, repr=False)
 class Acceptor:
     """Gives each admitted connection a protocol, which must take over its `Slot` in `connection_made`."""
 
-    listener: str
-    admission: Admission
-    protocol: Callable[[Slot], asyncio.BufferedProtocol]
-    _: KW_ONLY
-    ssl_context: ssl.SSLContext | None
-    handshake_timeout_s: float
-    has_sasl: bool
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        listener: str,
+        admission: Admission,
+        protocol: Callable[[Slot], asyncio.BufferedProtocol],
+        *,
+        ssl_context: ssl.SSLContext | None,
+        handshake_timeout_s: float,
+        has_sasl: bool,
+    ) -> None:
+        self._listener = listener
+        self._admission = admission
+        self._protocol = protocol
+        self._ssl_context = ssl_context
+        self._handshake_timeout_s = handshake_timeout_s
+        self._has_sasl = has_sasl
         self.port = 0
         self._sockets: list[socket.socket] = []
         self._pause: asyncio.TimerHandle | None = None
@@ -105,7 +110,7 @@ class Acceptor:
 
     def _accept(self, listening: socket.socket) -> None:
         for _ in range(_ACCEPTS_PER_ITERATION):
-            if delay_s := self.admission.delay_s(self.listener):
+            if delay_s := self._admission.delay_s(self._listener):
                 self._pause_for(delay_s)
                 return
             try:
@@ -113,23 +118,23 @@ class Acceptor:
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError as error:
-                logger.warning("accept_failed", listener=self.listener, error=str(error))
+                logger.warning("accept_failed", listener=self._listener, error=str(error))
                 self._pause_for(_RETRY_S)
                 return
             accepted.setblocking(False)
-            opening = _Opening(accepted, self.listener, address[0])
-            if not self.admission.admit(opening.slot, accepted.fileno()):
+            opening = _Opening(accepted, self._listener, address[0])
+            if not self._admission.admit(opening.slot, accepted.fileno()):
                 accepted.close()
-            elif self.ssl_context is None:
+            elif self._ssl_context is None:
                 self._open(opening, None)
-                if not self.has_sasl:
-                    self.admission.logged_in(opening.slot)
+                if not self._has_sasl:
+                    self._admission.logged_in(opening.slot)
             else:
                 self._await_first_byte(opening)
 
     def _await_first_byte(self, opening: _Opening) -> None:
         opening.stop_waiting = lambda: self._close_silent(opening)
-        self._silent[opening] = self._loop.call_later(self.handshake_timeout_s, opening.abort)
+        self._silent[opening] = self._loop.call_later(self._handshake_timeout_s, opening.abort)
         self._loop.add_reader(opening.socket.fileno(), self._first_byte_arrived, opening)
 
     def _first_byte_arrived(self, opening: _Opening) -> None:
@@ -139,12 +144,12 @@ class Acceptor:
             return
         except OSError:
             has_left = True
-        left_s = opening.last_active_s + self.handshake_timeout_s - time.monotonic()
+        left_s = opening.last_active_s + self._handshake_timeout_s - time.monotonic()
         if has_left or left_s <= 0:
             self._close_silent(opening)
         else:
             self._end_silence(opening)
-            self.admission.heard_from(opening.slot)
+            self._admission.heard_from(opening.slot)
             self._open(opening, left_s)
 
     def _end_silence(self, opening: _Opening) -> None:
@@ -154,7 +159,7 @@ class Acceptor:
 
     def _close_silent(self, opening: _Opening) -> None:
         self._end_silence(opening)
-        self.admission.release(opening.slot)
+        self._admission.release(opening.slot)
         opening.socket.close()
 
     def _open(self, opening: _Opening, timeout_s: float | None) -> None:
@@ -168,14 +173,14 @@ class Acceptor:
             # A consumer may leave a response unread between its polls.
             end_when_silent(opening.socket, interval_s=_PROBE_INTERVAL_S, may_stall=True)
             await self._loop.connect_accepted_socket(
-                lambda: self.protocol(slot),
+                lambda: self._protocol(slot),
                 opening.socket,
-                ssl=self.ssl_context,
+                ssl=self._ssl_context,
                 ssl_handshake_timeout=timeout_s,
             )
         except OSError as error:
             logger.debug(
-                "handshake_failed", listener=self.listener, client=slot.host, error=repr(error)
+                "handshake_failed", listener=self._listener, client=slot.host, error=repr(error)
             )
             # A client that only leaves, like a load balancer's probe, has not tried to sign in.
             if isinstance(error, ssl.SSLError):
@@ -184,10 +189,10 @@ class Acceptor:
                     action="Authenticate",
                     allowed=False,
                     reason=f"the TLS handshake failed: {getattr(error, 'reason', None)}",
-                    listener=self.listener,
+                    listener=self._listener,
                     client=slot.host,
                 )
         finally:
             del self._handshakes[opening]
             if slot.occupant is opening:
-                self.admission.release(slot)
+                self._admission.release(slot)

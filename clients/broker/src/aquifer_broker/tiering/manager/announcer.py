@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import KW_ONLY, dataclass
 from itertools import islice
 from typing import Final
 
@@ -31,14 +30,13 @@ _TRIES: Final = 3
 _FLUSH_WAIT_S: Final = 5.0
 
 
-@dataclass(eq=False, repr=False)
 class Announcer:
     """Keeps the manager's view of this broker's partitions up to date.
 
     Every run compares the two and sends the difference, which recovers from lost messages and
     manager restarts. Enter `loop` to run it.
 
-    Attributes:
+    Args:
         broker_log_address: `host:port` of this broker's BrokerLogService, read at each registration.
         hosted: The tiered partitions of this broker at the moment, among the given ones or (None) all.
         delete_when_stopped: Whether the remote data of an announced partition is deleted,
@@ -47,14 +45,20 @@ class Announcer:
             deletes their topic or ends its tiering. The manager is then only prompted to look.
     """
 
-    manager: ManagerClient
-    _: KW_ONLY
-    broker_log_address: Callable[[], str]
-    hosted: Callable[[Collection[TopicIdPartition] | None], Iterable[PartitionRole]]
-    delete_when_stopped: Callable[[PartitionRole], bool]
-    are_deletions_recorded: bool = False
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        manager: ManagerClient,
+        *,
+        broker_log_address: Callable[[], str],
+        hosted: Callable[[Collection[TopicIdPartition] | None], Iterable[PartitionRole]],
+        delete_when_stopped: Callable[[PartitionRole], bool],
+        are_deletions_recorded: bool = False,
+    ) -> None:
+        self._manager = manager
+        self._broker_log_address = broker_log_address
+        self._hosted = hosted
+        self._delete_when_stopped = delete_when_stopped
+        self._are_deletions_recorded = are_deletions_recorded
         self._registration: Registration | None = None
         self._announced: dict[TopicIdPartition, PartitionRole] = {}
         self._changed: set[TopicIdPartition] = set()
@@ -144,10 +148,10 @@ class Announcer:
                 return
 
     async def _register(self) -> None:
-        if self._registration is not None and not self.manager.has_moved:
+        if self._registration is not None and not self._manager.has_moved:
             return
         self._registration = None
-        registration = await self.manager.register(self.broker_log_address(), self._copy_rate)
+        registration = await self._manager.register(self._broker_log_address(), self._copy_rate)
         self._announced_copy_rate = None
         # Announce everything: the manager may not know this broker, and repeats are harmless.
         self._announced.clear()
@@ -166,10 +170,10 @@ class Announcer:
         if time.monotonic() >= self._compare_due_s:
             pause_s = max(_COMPARE_INTERVAL_S, len(self._announced) / _COMPARED_PER_S)
             self._compare_due_s = time.monotonic() + pause_s
-            changes = difference(self.hosted(None), self._announced)
+            changes = difference(self._hosted(None), self._announced)
         elif changed:
             announced = {tip: self._announced[tip] for tip in changed if tip in self._announced}
-            changes = difference(self.hosted(changed), announced)
+            changes = difference(self._hosted(changed), announced)
         else:
             return
         try:
@@ -182,11 +186,11 @@ class Announcer:
         await self._stop(changes.stopped)
         for start in range(0, len(changes.roles), _ROLES_PER_CALL):
             roles = changes.roles[start : start + _ROLES_PER_CALL]
-            await self.manager.announce(roles)
+            await self._manager.announce(roles)
             self._note(roles)
         configs = iter(changes.configs.items())
         while some := dict(islice(configs, _ROLES_PER_CALL)):
-            await self.manager.change_configs(some)
+            await self._manager.change_configs(some)
         self._note(changes.configured)
         # Last, because it fails while metadata is unavailable and must not block the rest.
         await self._delete()
@@ -197,7 +201,7 @@ class Announcer:
 
     async def _stop(self, gone: Sequence[PartitionRole]) -> None:
         self._deletions |= {
-            role.topic_id_partition for role in gone if self.delete_when_stopped(role)
+            role.topic_id_partition for role in gone if self._delete_when_stopped(role)
         }
         stopped = [role.topic_id_partition for role in gone]
         # Deleted partitions are stopped here too, so that their tasks and gauges do not wait for the slower deletions.
@@ -205,11 +209,11 @@ class Announcer:
             await self._stop_some(stopped[start : start + _ROLES_PER_CALL], delete_remote=False)
 
     async def _delete(self) -> None:
-        hosted = {role.topic_id_partition for role in self.hosted(self._deletions)}
+        hosted = {role.topic_id_partition for role in self._hosted(self._deletions)}
         deletions = sorted(self._deletions - hosted)
-        if deletions and self.are_deletions_recorded:
+        if deletions and self._are_deletions_recorded:
             # Naming them would cost a write each, and a late one would record a forgotten topic again.
-            await self.manager.stop((), delete_remote=True)
+            await self._manager.stop((), delete_remote=True)
             self._deletions.difference_update(deletions)
             return
         for start in range(0, len(deletions), _DELETIONS_PER_CALL):
@@ -218,13 +222,13 @@ class Announcer:
             self._deletions -= set(some)
 
     async def _stop_some(self, some: Sequence[TopicIdPartition], *, delete_remote: bool) -> None:
-        await self.manager.stop(some, delete_remote=delete_remote)
+        await self._manager.stop(some, delete_remote=delete_remote)
         for tip in some:
             self._announced.pop(tip, None)
 
     async def _raise_log_starts(self) -> None:
         for tip, (leader_epoch, offset) in list(self._log_starts.items()):
-            await self.manager.delete_records(tip, leader_epoch, offset)
+            await self._manager.delete_records(tip, leader_epoch, offset)
             if self._log_starts.get(tip) == (leader_epoch, offset):
                 del self._log_starts[tip]
 
@@ -237,7 +241,7 @@ class Announcer:
         rolled = set(islice(self._rolled, _ROLLED_PER_CALL))
         self._rolled -= rolled
         try:
-            lease_ms = await self.manager.heartbeat(rolled, rate)
+            lease_ms = await self._manager.heartbeat(rolled, rate)
         except BaseException:
             self._rolled |= rolled
             raise

@@ -3,7 +3,7 @@
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -94,7 +94,6 @@ class _Read:
         return fetch_offset == start or start < fetch_offset < self.task.result().run.end_offset
 
 
-@dataclass(eq=False, repr=False)
 class RemoteReads:
     """Reads in flight, uncollected results, and read-ahead.
 
@@ -108,20 +107,27 @@ class RemoteReads:
     traffic, a read may also wait for a permit. On a read replica it may wait for its turn, before its deadline begins.
     """
 
-    path: FetchPath
-    _: KW_ONLY
-    max_reads: int
-    budget_bytes: int
-    deadline_s: float
-    read_ahead_bytes: int = 0
-    backpressure: ReadBackpressure | None = None
-    allows_read_ahead: Callable[[int], bool] = lambda _: True
-    turns: ReadTurns | None = None
-
-    def __post_init__(self) -> None:
-        self._permits = ReadPermits() if self.backpressure is None else self.backpressure.permits
-        self._shares = ReadShares(max_reads=self.max_reads, budget_bytes=self.budget_bytes)
-        self._sizer = ReadSizer(self.read_ahead_bytes)
+    def __init__(
+        self,
+        path: FetchPath,
+        *,
+        max_reads: int,
+        budget_bytes: int,
+        deadline_s: float,
+        read_ahead_bytes: int = 0,
+        backpressure: ReadBackpressure | None = None,
+        allows_read_ahead: Callable[[int], bool] = lambda _: True,
+        turns: ReadTurns | None = None,
+    ) -> None:
+        self._path = path
+        self._deadline_s = deadline_s
+        self._read_ahead_bytes = read_ahead_bytes
+        self._backpressure = backpressure
+        self._allows_read_ahead = allows_read_ahead
+        self._turns = turns
+        self._permits = ReadPermits() if backpressure is None else backpressure.permits
+        self._shares = ReadShares(max_reads=max_reads, budget_bytes=budget_bytes)
+        self._sizer = ReadSizer(read_ahead_bytes)
         # Ordered by start or completion; a partition has few.
         self._reads: OrderedDict[_Read, None] = OrderedDict()
         self._closed = False
@@ -176,7 +182,7 @@ class RemoteReads:
 
     @property
     def _is_limited(self) -> bool:
-        return self.turns is not None and self.turns.is_limited
+        return self._turns is not None and self._turns.is_limited
 
     def _serving(self, request: RemoteFetch) -> _Read | None:
         return next((read for read in self._reads if read.serves(request)), None)
@@ -204,7 +210,7 @@ class RemoteReads:
         return read
 
     def _with_segment_rest(self, request: RemoteFetch, reader: object | None) -> RemoteFetch:
-        rest_bytes = min(2 * request.max_bytes, self.read_ahead_bytes)
+        rest_bytes = min(2 * request.max_bytes, self._read_ahead_bytes)
         if (
             rest_bytes <= request.max_bytes
             or self._sizer.is_slow(_position(request, request.fetch_offset))
@@ -224,10 +230,10 @@ class RemoteReads:
     ) -> _ReadResult:
         await permit.take()
         try:
-            if self.turns is None:
+            if self._turns is None:
                 result = await self._fetch(request)
             else:
-                result = await self.turns.run(
+                result = await self._turns.run(
                     permit.reader,
                     request.max_result_bytes,
                     partial(self._fetch, request),
@@ -236,8 +242,8 @@ class RemoteReads:
         except BaseException:
             permit.release()
             raise
-        if self.backpressure is not None:
-            self.backpressure.count_bytes(result.run.size_bytes)
+        if self._backpressure is not None:
+            self._backpressure.count_bytes(result.run.size_bytes)
         permit.renew()
         return result
 
@@ -248,11 +254,11 @@ class RemoteReads:
             semconv.REMOTE_READ_SPAN.name, attributes=_attributes(request)
         ) as span:
             try:
-                async with asyncio.timeout(self.deadline_s):
-                    fetched = await self.path.fetch(request, self.deadline_s)
+                async with asyncio.timeout(self._deadline_s):
+                    fetched = await self._path.fetch(request, self._deadline_s)
             except TimeoutError as error:
                 raise DeadlineExceededError(
-                    f"remote read of {request.topic_id_partition} at {request.fetch_offset} took over {self.deadline_s:g} s"
+                    f"remote read of {request.topic_id_partition} at {request.fetch_offset} took over {self._deadline_s:g} s"
                 ) from error
             run = RecordRun(request.fetch_offset, fetched.pieces)
             span.set_attribute(semconv.BYTES.key, run.size_bytes)
@@ -330,7 +336,7 @@ class RemoteReads:
         return (
             not (self._closed or self._is_limited)
             and self._shares.has_spare_capacity(reader, wanted_bytes)
-            and self.allows_read_ahead(wanted_bytes)
+            and self._allows_read_ahead(wanted_bytes)
         )
 
     def _forget(self, read: _Read) -> None:

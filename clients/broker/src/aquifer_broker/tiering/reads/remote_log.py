@@ -4,7 +4,7 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import replace
 from itertools import takewhile
 from typing import Final
 
@@ -46,22 +46,28 @@ _SCAN_BYTES: Final = 64 * 1024
 _REMEMBERED_SCANS: Final = 4096
 
 
-@dataclass(eq=False, repr=False)
 class TieredRemoteLog:
     """Implements `handlers.remote_log.RemoteLog`.
 
     Only searches by time need `metadata`, and only transactional records need `outcomes`. A read replica has no `announcer`.
     """
 
-    manager: ManagerClient
-    reads: RemoteReads
-    announcer: Announcer | None
-    stall_detector: StallDetector
-    metadata: RemoteLogMetadataManager | None = None
-    _: KW_ONLY
-    outcomes: SegmentOutcomes | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        manager: ManagerClient,
+        reads: RemoteReads,
+        announcer: Announcer | None,
+        stall_detector: StallDetector,
+        metadata: RemoteLogMetadataManager | None = None,
+        *,
+        outcomes: SegmentOutcomes | None = None,
+    ) -> None:
+        self._manager = manager
+        self._reads = reads
+        self._announcer = announcer
+        self._stall_detector = stall_detector
+        self._metadata = metadata
+        self._outcomes = outcomes
         # The last empty batch passed from a leader epoch's offset. The retry of an expired fetch resumes there.
         self._passed: LRUCache[tuple[TopicIdPartition, int, int, FetchIsolation], RecordBatch] = (
             LRUCache(_REMEMBERED_SCANS)
@@ -133,8 +139,8 @@ class TieredRemoteLog:
                     start, request.max_bytes, min_one_batch=request.min_one_batch
                 ).pieces
             aborted = _aborted(log, start, read) if committed else None
-            if aborted is not None and read.part.may_have_transactions and self.outcomes:
-                hidden = await self.outcomes.hidden(log, read.plan.segment)
+            if aborted is not None and read.part.may_have_transactions and self._outcomes:
+                hidden = await self._outcomes.hidden(log, read.plan.segment)
                 begun = (
                     transaction
                     for transaction in hidden
@@ -147,7 +153,7 @@ class TieredRemoteLog:
 
     def is_stalled(self, request: RemoteReadRequest) -> bool:
         """Whether reads have stalled for so long that a timed-out read should return an error."""
-        return self.stall_detector.is_stalled(request.log.topic_id_partition)
+        return self._stall_detector.is_stalled(request.log.topic_id_partition)
 
     async def _read_settled(self, request: RemoteReadRequest) -> ReadRecords:
         """Reads until the remote result and the local log together are complete.
@@ -187,7 +193,7 @@ class TieredRemoteLog:
     async def _read_in(self, request: RemoteReadRequest, epochs: LeaderEpochCache) -> ReadRecords:
         epoch = epochs.epoch_for_offset(request.fetch_offset)
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
-        return await self.reads.read(
+        return await self._reads.read(
             RemoteFetch(
                 topic_id_partition=request.log.topic_id_partition,
                 leader_epoch=request.leader_epoch if epoch is None else epoch,
@@ -211,7 +217,7 @@ class TieredRemoteLog:
         while True:
             local_log_start_offset = log.local_log_start_offset
             try:
-                found = await self.manager.find_offset(
+                found = await self._manager.find_offset(
                     log.topic_id_partition,
                     log.leader_epochs.as_map(),
                     timestamp_ms,
@@ -227,19 +233,19 @@ class TieredRemoteLog:
 
     async def _note_failed_search(self, log: Log, timestamp_ms: int, cause: str) -> None:
         """Records as unreadable the segment in which a search by time begins, so that `aquifer status` names it."""
-        assert self.metadata is not None
+        assert self._metadata is not None
         start = log.log_start_offset
         with suppress(AquiferError, TimeoutError):
             async with asyncio.timeout(_FIND_LOSS_DEADLINE_S):
-                segment = await self.metadata.find_segment_for_timestamp(
+                segment = await self._metadata.find_segment_for_timestamp(
                     log.topic_id_partition, log.leader_epochs.as_map(), timestamp_ms, start
                 )
             if segment is not None:
                 log.losses.note_unreadable(max(segment.start_offset, start), cause)
 
     async def max_timestamps(self, log: Log) -> Sequence[int]:
-        assert self.metadata is not None
-        remote = await find_remote_part(self.metadata, log.topic_id_partition)
+        assert self._metadata is not None
+        remote = await find_remote_part(self._metadata, log.topic_id_partition)
         timestamps = {
             segment.max_timestamp_ms
             for segment in remote.finished
@@ -250,8 +256,8 @@ class TieredRemoteLog:
 
     def log_start_raised(self, log: Log, leader_epoch: int) -> None:
         """Schedules the remote cleanup after DeleteRecords has moved the log start, and does not wait for it."""
-        assert self.announcer is not None
-        self.announcer.log_start_raised(log.topic_id_partition, leader_epoch, log.log_start_offset)
+        assert self._announcer is not None
+        self._announcer.log_start_raised(log.topic_id_partition, leader_epoch, log.log_start_offset)
 
 
 def _scan(request: RemoteReadRequest, empty: RecordBatch) -> RemoteReadRequest:

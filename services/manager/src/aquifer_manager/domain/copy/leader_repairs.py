@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from aquifer_core.errors import (
@@ -26,7 +25,6 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 _REASON: Final = "conversion: replaced by the leader's copy"
 
 
-@dataclass(eq=False, repr=False)
 class LeaderRepairs:
     """Copies and deletes single segments. Metadata fences both by the leader epoch.
 
@@ -34,31 +32,40 @@ class LeaderRepairs:
         on_changed: Set by the owner; gets a partition whose remote segments may have changed.
     """
 
-    registry: Registry
-    logs: LeaderLogs
-    _: KW_ONLY
-    copies: SegmentCopy
-    deletion: SegmentDeletion
-    limits: CopyRateLimits
-    clock: Clock
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        logs: LeaderLogs,
+        *,
+        copies: SegmentCopy,
+        deletion: SegmentDeletion,
+        limits: CopyRateLimits,
+        clock: Clock,
+    ) -> None:
+        self._registry = registry
+        self._logs = logs
+        self._copies = copies
+        self._deletion = deletion
+        self._limits = limits
+        self._clock = clock
         self.on_changed: Callable[[TopicIdPartition], None] = lambda _: None
 
     async def copy_again(self, tip: TopicIdPartition, leader_epoch: int, base_offset: int) -> None:
         """See `CopySegmentAgain`."""
         assignment = self._leader(tip, leader_epoch)
-        await self.logs.prepare(assignment)
-        log = await self.logs.describe(assignment, segments_from_offset=base_offset, max_segments=1)
+        await self._logs.prepare(assignment)
+        log = await self._logs.describe(
+            assignment, segments_from_offset=base_offset, max_segments=1
+        )
         if not log.segments or log.segments[0].end_offset >= log.last_stable_offset:
             raise RemoteResourceNotFoundError(
                 f"the leader of {tip} has no stable rolled segment with offset {base_offset}"
             )
         local, broker_id = log.segments[0], assignment.broker_id
-        await self.limits.wait(TaskKey(tip, TaskType.SCRUB), broker_id, local.size_bytes)
-        copy = copy_metadata(log, local, broker_id=broker_id, now_ms=self.clock.now_ms())
+        await self._limits.wait(TaskKey(tip, TaskType.SCRUB), broker_id, local.size_bytes)
+        copy = copy_metadata(log, local, broker_id=broker_id, now_ms=self._clock.now_ms())
         try:
-            await self.copies.copy(assignment, self.logs.broker(assignment), copy)
+            await self._copies.copy(assignment, self._logs.broker(assignment), copy)
         finally:
             self.on_changed(tip)
 
@@ -68,14 +75,14 @@ class LeaderRepairs:
         # Expiration may have completed an earlier attempt.
         try:
             with suppress(InvalidStateTransitionError, RemoteResourceNotFoundError):
-                await self.deletion.delete(
+                await self._deletion.delete(
                     segment, reason=_REASON, broker_id=broker_id, leader_epoch=leader_epoch
                 )
         finally:
             self.on_changed(segment.topic_id_partition)
 
     def _leader(self, tip: TopicIdPartition, leader_epoch: int) -> Assignment:
-        assignment = self.registry.leader(tip)
+        assignment = self._registry.leader(tip)
         if assignment is None or assignment.leader_epoch != leader_epoch:
             raise NotLeaderError(
                 f"no leader of {tip} in epoch {leader_epoch} is registered with this manager"

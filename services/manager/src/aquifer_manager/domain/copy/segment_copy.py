@@ -9,7 +9,6 @@ An operation with an unknown outcome is never assumed to have failed:
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import KW_ONLY, dataclass
 
 import structlog
 from aquifer_core.errors import (
@@ -40,22 +39,32 @@ from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 logger = structlog.get_logger(__name__)
 
 
-@dataclass(eq=False, repr=False)
 class SegmentCopy:
     """Copies single segments and resolves copies whose outcome is unknown.
 
     A run retries a metadata write for `commit_timeout_s`. `require_store` raises if storage uses the wrong store.
     """
 
-    metadata: RemoteLogMetadataManager
-    deletion: SegmentDeletion
-    _: KW_ONLY
-    uploads: UploadSlots
-    indexes: RemoteIndexes
-    clock: Clock
-    backoff: Backoff
-    commit_timeout_s: float = 30.0
-    require_store: Callable[[], Awaitable[None]] | None = None
+    def __init__(
+        self,
+        metadata: RemoteLogMetadataManager,
+        deletion: SegmentDeletion,
+        *,
+        uploads: UploadSlots,
+        indexes: RemoteIndexes,
+        clock: Clock,
+        backoff: Backoff,
+        commit_timeout_s: float = 30.0,
+        require_store: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        self._metadata = metadata
+        self._deletion = deletion
+        self._uploads = uploads
+        self._indexes = indexes
+        self._clock = clock
+        self._backoff = backoff
+        self._commit_timeout_s = commit_timeout_s
+        self._require_store = require_store
 
     async def copy(
         self, assignment: Assignment, broker: BrokerLogs, segment: RemoteLogSegmentMetadata
@@ -75,8 +84,8 @@ class SegmentCopy:
         Raises:
             AquiferError: the upload failed; this or a later run rolls it back.
         """
-        if self.require_store:
-            await self.require_store()
+        if self._require_store:
+            await self._require_store()
         work, segment_id = assignment.work, segment.segment_id.id
         work.in_progress.add(segment_id)
         work.begun[segment_id] = segment
@@ -146,12 +155,12 @@ class SegmentCopy:
     async def _add(self, segment: RemoteLogSegmentMetadata, assignment: Assignment) -> None:
         try:
             await retry_until(
-                lambda: self.metadata.add_remote_log_segment_metadata(
+                lambda: self._metadata.add_remote_log_segment_metadata(
                     segment, leader_epoch=assignment.leader_epoch
                 ),
-                backoff=self.backoff,
-                deadline_s=self.clock.monotonic_s() + self.commit_timeout_s,
-                clock=self.clock,
+                backoff=self._backoff,
+                deadline_s=self._clock.monotonic_s() + self._commit_timeout_s,
+                clock=self._clock,
             )
         except RETRIABLE:
             raise
@@ -164,7 +173,7 @@ class SegmentCopy:
         self, assignment: Assignment, broker: BrokerLogs, segment: RemoteLogSegmentMetadata
     ) -> CopyResult:
         try:
-            async with self.uploads.upload() as upload:
+            async with self._uploads.upload() as upload:
                 result = await broker.copy_segment(
                     segment, assignment.leader_epoch, on_progress=upload.sent
                 )
@@ -194,12 +203,12 @@ class SegmentCopy:
         attempts = [repeated]
         try:
             await retry_until(
-                lambda: self.metadata.update_remote_log_segment_metadata(
+                lambda: self._metadata.update_remote_log_segment_metadata(
                     uncommitted.update, leader_epoch=uncommitted.leader_epoch
                 ),
-                backoff=self.backoff,
-                deadline_s=self.clock.monotonic_s() + self.commit_timeout_s,
-                clock=self.clock,
+                backoff=self._backoff,
+                deadline_s=self._clock.monotonic_s() + self._commit_timeout_s,
+                clock=self._clock,
                 on_failure=lambda _: attempts.append(True),
             )
         except RETRIABLE:
@@ -211,11 +220,11 @@ class SegmentCopy:
         work.uncommitted.pop(uncommitted.metadata.segment_id.id, None)
         work.note_copied(uncommitted.metadata, uncommitted.leader_epoch)
         finished = uncommitted.metadata.with_update(uncommitted.update)
-        self.indexes.copied(finished, uncommitted.remote_log_index)
+        self._indexes.copied(finished, uncommitted.remote_log_index)
 
     async def _is_finished(self, uncommitted: Uncommitted) -> bool:
         """Checks the segment's history for a commit whose response was lost."""
-        history = await self.metadata.segment_history(uncommitted.metadata.segment_id)
+        history = await self._metadata.segment_history(uncommitted.metadata.segment_id)
         return any(
             event.to_state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED for event in history
         )
@@ -266,7 +275,7 @@ class SegmentCopy:
             AquiferError: it could not be marked.
         """
         try:
-            await self.deletion.mark(
+            await self._deletion.mark(
                 segment, reason=COPY_FAILED, broker_id=broker_id, leader_epoch=None
             )
         except (RemoteResourceNotFoundError, InvalidStateTransitionError) as error:
@@ -280,9 +289,9 @@ class SegmentCopy:
             recorded = True
         self._forget(work, segment)
         try:
-            await self.deletion.delete_objects(segment)
+            await self._deletion.delete_objects(segment)
             if upload_ended and recorded:
-                await self.deletion.finish(
+                await self._deletion.finish(
                     segment, reason=COPY_FAILED, broker_id=broker_id, leader_epoch=None
                 )
         except AquiferError as error:
@@ -310,7 +319,7 @@ class SegmentCopy:
     ) -> RemoteLogSegmentMetadataUpdate:
         return RemoteLogSegmentMetadataUpdate(
             segment_id=segment.segment_id,
-            event_timestamp_ms=self.clock.now_ms(),
+            event_timestamp_ms=self._clock.now_ms(),
             state=RemoteLogSegmentState.COPY_SEGMENT_FINISHED,
             broker_id=broker_id,
             custom_metadata=result.custom_metadata,

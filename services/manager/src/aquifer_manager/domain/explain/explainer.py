@@ -1,7 +1,6 @@
 """Explains why a segment is still local, not yet deleted, or unreadable."""
 
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from aquifer_core.errors import AquiferError, NotLeaderError, RemoteResourceNotFoundError
@@ -40,21 +39,33 @@ _MAX_SEGMENTS: Final = 20_000
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
-@dataclass(eq=False, repr=False)
 class Explainer:
     """Collects a partition's current state and derives explanations from it."""
 
-    registry: Registry
-    scheduler: Scheduler
-    logs: LeaderLogs
-    metadata: RemoteLogMetadataManager
-    expiration: ExpirationTask
-    _: KW_ONLY
-    failures: DeletionFailures
-    reading: ReadExplainer
-    pauses: PausedTasks
-    clock: Clock
-    rewrites: RewriteTask | None = None
+    def __init__(
+        self,
+        registry: Registry,
+        scheduler: Scheduler,
+        logs: LeaderLogs,
+        metadata: RemoteLogMetadataManager,
+        expiration: ExpirationTask,
+        *,
+        failures: DeletionFailures,
+        reading: ReadExplainer,
+        pauses: PausedTasks,
+        clock: Clock,
+        rewrites: RewriteTask | None = None,
+    ) -> None:
+        self._registry = registry
+        self._scheduler = scheduler
+        self._logs = logs
+        self._metadata = metadata
+        self._expiration = expiration
+        self._failures = failures
+        self._reading = reading
+        self._pauses = pauses
+        self._clock = clock
+        self._rewrites = rewrites
 
     async def explain_partition(self, tip: TopicIdPartition) -> list[Explanation]:
         """Explain the oldest local and remote segments, unfinished ones, the first cold offset, and pending rewrites."""
@@ -66,15 +77,15 @@ class Explainer:
         answers += _remote_explanations(evidence, [*unfinished, *oldest])
         log = evidence.log
         if not isinstance(log, Unknown) and log.log_start_offset < log.local_log_start_offset:
-            answers.append(await self.reading.explain(tip, evidence, log.log_start_offset))
-        assignment = self.registry.observed_leader(tip)
+            answers.append(await self._reading.explain(tip, evidence, log.log_start_offset))
+        assignment = self._registry.observed_leader(tip)
         if (
-            self.rewrites
+            self._rewrites
             and assignment
             and assignment.config.rewrite
             and not isinstance(log, Unknown)
         ):
-            answers += await explain_rewrites(self.rewrites, assignment, evidence)
+            answers += await explain_rewrites(self._rewrites, assignment, evidence)
         return answers
 
     async def explain_offset(self, tip: TopicIdPartition, offset: int) -> list[Explanation]:
@@ -84,7 +95,7 @@ class Explainer:
             evidence, lambda segment: segment.start_offset <= offset <= segment.end_offset
         )
         answers += _remote_explanations(evidence, evidence.chosen())
-        answers.append(await self.reading.explain(tip, evidence, offset))
+        answers.append(await self._reading.explain(tip, evidence, offset))
         return answers
 
     async def explain_segment(
@@ -112,22 +123,22 @@ class Explainer:
             evidence, lambda segment: segment.start_offset <= start <= segment.end_offset
         )
         answers += _remote_explanations(evidence, segments)
-        answers.append(await self.reading.explain(tip, evidence, start))
+        answers.append(await self._reading.explain(tip, evidence, start))
         return answers
 
     async def _collect_evidence(
         self, tip: TopicIdPartition, choice: Choice, *, to_offset: int | None = None
     ) -> Evidence:
-        partition = self.registry.get(tip)
+        partition = self._registry.get(tip)
         keys = [TaskKey(tip, kind) for kind in TaskType]
-        assignment = self.registry.observed_leader(tip)
+        assignment = self._registry.observed_leader(tip)
         log = await self._log(assignment)
-        retention = None if partition is None else self.expiration.retention(partition.config)
-        now_ms = self.clock.now_ms()
+        retention = None if partition is None else self._expiration.retention(partition.config)
+        now_ms = self._clock.now_ms()
         listing: Listing | Unknown
         try:
             listing = await read_listing(
-                self.metadata,
+                self._metadata,
                 tip,
                 choice,
                 work=None if partition is None else partition.work,
@@ -145,15 +156,15 @@ class Explainer:
             log=log,
             listing=listing,
             plan=await self._plan(assignment, log),
-            tasks={state.key.type: state for state in self.scheduler.states(keys)},
-            pauses=self.pauses.of(tip),
+            tasks={state.key.type: state for state in self._scheduler.states(keys)},
+            pauses=self._pauses.of(tip),
             failing={
                 failure.segment.segment_id.id: failure
-                for failure in self.failures.failing()
+                for failure in self._failures.failing()
                 if failure.segment.topic_id_partition == tip
             },
             retention=retention,
-            copy_abandoned_after_ms=self.expiration.copy_abandoned_after_ms,
+            copy_abandoned_after_ms=self._expiration.copy_abandoned_after_ms,
         )
 
     async def _log(self, assignment: Assignment | None) -> LogDescription | Unknown:
@@ -161,7 +172,7 @@ class Explainer:
             text = "its leader is not registered with this manager"
             return Unknown(reason=WhyReason.LEADER_UNKNOWN, text=text)
         try:
-            return await self.logs.describe(assignment, max_segments=_MAX_SEGMENTS)
+            return await self._logs.describe(assignment, max_segments=_MAX_SEGMENTS)
         except NotLeaderError as error:
             return Unknown(reason=WhyReason.LEADERSHIP_MOVED, text=error.message, error=error)
         except AquiferError as error:
@@ -174,7 +185,7 @@ class Explainer:
         if assignment is None or isinstance(log, Unknown):
             return None
         try:
-            return await self.expiration.plan(assignment, log)
+            return await self._expiration.plan(assignment, log)
         except AquiferError:
             # The listing reports the same metadata failure.
             return None

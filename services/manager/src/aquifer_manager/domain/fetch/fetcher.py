@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from aquifer_core.capabilities.segment_run import SegmentRun
@@ -39,24 +39,34 @@ FETCH_BACKOFF: Final = Backoff(initial_ms=100, max_ms=5000)
 _READ_AHEAD_FROM: Final = 0.75
 
 
-@dataclass(eq=False, repr=False)
 class FetchService:
     """Plans and serves remote reads, retrying metadata and storage failures until near the deadline."""
 
-    storage: RemoteStorageManager
-    lookup: SegmentLookup
-    transactions: AbortedTransactions
-    _: KW_ONLY
-    runs: RunLookup
-    indexes: RemoteIndexes
-    pool: ReaderPool
-    quota: ByteQuota
-    clock: Clock
-    telemetry: Telemetry
-    backoff: Backoff = FETCH_BACKOFF
-
-    def __post_init__(self) -> None:
-        self._unlimited = ByteQuota(None, reason=ErrorReason.FETCH_QUOTA, clock=self.clock)
+    def __init__(
+        self,
+        storage: RemoteStorageManager,
+        lookup: SegmentLookup,
+        transactions: AbortedTransactions,
+        *,
+        runs: RunLookup,
+        indexes: RemoteIndexes,
+        pool: ReaderPool,
+        quota: ByteQuota,
+        clock: Clock,
+        telemetry: Telemetry,
+        backoff: Backoff = FETCH_BACKOFF,
+    ) -> None:
+        self._storage = storage
+        self._lookup = lookup
+        self._transactions = transactions
+        self._runs = runs
+        self._indexes = indexes
+        self._pool = pool
+        self._quota = quota
+        self._clock = clock
+        self._telemetry = telemetry
+        self._backoff = backoff
+        self._unlimited = ByteQuota(None, reason=ErrorReason.FETCH_QUOTA, clock=clock)
 
     async def plan(self, request: FetchRequest, timeout_s: float) -> FetchPlan:
         """Plans a fetch; the caller reads the data from storage, up to where its lineage leaves the segment.
@@ -68,15 +78,15 @@ class FetchService:
             RemoteStorageUnavailableError: metadata or storage did not respond in time.
         """
         deadline_s = self._begin(request, timeout_s)
-        async with self._counted(request), self.pool.slot():
+        async with self._counted(request), self._pool.slot():
             reservation = self._quota_of(request).try_reserve(request.max_bytes)
             used_bytes = 0
             try:
                 plan = await retry_until(
                     lambda: self._plan(request),
-                    backoff=self.backoff,
+                    backoff=self._backoff,
                     deadline_s=deadline_s,
-                    clock=self.clock,
+                    clock=self._clock,
                 )
                 if plan.segment is not None:
                     used_bytes = min(request.max_bytes, plan.segment.segment_size_bytes)
@@ -102,7 +112,7 @@ class FetchService:
         """
         deadline_s = self._begin(request, timeout_s)
         reading = FetchProgress(request)
-        async with self._counted(request), self.pool.slot():
+        async with self._counted(request), self._pool.slot():
             reservation = self._quota_of(request).try_reserve(request.max_bytes)
             try:
                 async with closing(self._read(reading, deadline_s)) as pieces:
@@ -110,7 +120,7 @@ class FetchService:
                         yield piece
             finally:
                 reservation.commit(reading.sent_bytes)
-                self.telemetry.count(
+                self._telemetry.count(
                     "fetch.bytes", reading.sent_bytes, request.topic_id_partition.topic
                 )
 
@@ -120,25 +130,25 @@ class FetchService:
                 f"cannot fetch {request.max_bytes} bytes from offset {request.fetch_offset}"
             )
         if not request.of_read_replica:
-            self.indexes.note_read(
+            self._indexes.note_read(
                 request.topic_id_partition, request.lineage, request.local_log_start_offset
             )
-        return self.clock.monotonic_s() + timeout_s
+        return self._clock.monotonic_s() + timeout_s
 
     def _quota_of(self, request: FetchRequest) -> ByteQuota:
         """Returns the quota that a fetch uses. Read replicas use none here, because the gRPC server limits them."""
-        return self._unlimited if request.of_read_replica else self.quota
+        return self._unlimited if request.of_read_replica else self._quota
 
     @asynccontextmanager
     async def _counted(self, request: FetchRequest) -> AsyncIterator[None]:
         topic = request.topic_id_partition.topic
-        self.telemetry.count("fetch.requests", 1, topic)
+        self._telemetry.count("fetch.requests", 1, topic)
         try:
             yield
         except (OffsetOutOfRangeError, QuotaExceededError):
             raise
         except Exception:
-            self.telemetry.count("fetch.errors", 1, topic)
+            self._telemetry.count("fetch.errors", 1, topic)
             raise
 
     async def _read(
@@ -160,14 +170,16 @@ class FetchService:
                 fresh = True
             except RETRIABLE as error:
                 failures += 1
-                await pause_or_raise(error, self.backoff.delay_s(failures), deadline_s, self.clock)
+                await pause_or_raise(
+                    error, self._backoff.delay_s(failures), deadline_s, self._clock
+                )
 
     async def _attempt(
         self, reading: FetchProgress, *, fresh: bool
     ) -> AsyncGenerator[FetchPlan | Piece, None]:
         request = reading.request
         reader = PlanReader(
-            storage=self.storage, lineage=request.lineage, min_one_batch=request.min_one_batch
+            storage=self._storage, lineage=request.lineage, min_one_batch=request.min_one_batch
         )
         plan = reading.plan or await self._located(
             request, request.leader_epoch, request.fetch_offset, fresh=fresh
@@ -209,7 +221,7 @@ class FetchService:
     async def _plan_once(self, request: FetchRequest) -> FetchPlan | None:
         # With a quota, every read must go through the manager.
         if request.reach_bytes > 0 and not self._quota_of(request).is_limited:
-            run = await self.runs.find(request)
+            run = await self._runs.find(request)
             if run is not None:
                 return await self._plan_of_run(request, run)
         return await self._plan_one_read(request)
@@ -247,7 +259,7 @@ class FetchService:
         self, request: FetchRequest, leader_epoch: int, offset: int, *, fresh: bool = False
     ) -> FetchPlan | None:
         """Locate an offset; None if no remote segment holds it."""
-        segment = await self.lookup.find(
+        segment = await self._lookup.find(
             request.topic_id_partition,
             leader_epoch,
             offset,
@@ -261,7 +273,7 @@ class FetchService:
     async def _with_aborted(self, request: FetchRequest, plan: FetchPlan) -> FetchPlan:
         if plan.segment is None or request.isolation_level is not IsolationLevel.READ_COMMITTED:
             return plan
-        aborted = await self.transactions.collect(
+        aborted = await self._transactions.collect(
             plan.segment,
             request.epochs(),
             plan.fetch_offset,
@@ -293,7 +305,7 @@ class FetchService:
         if epoch is None:
             return None
         try:
-            return await self.lookup.hint(request.topic_id_partition, epoch, offset)
+            return await self._lookup.hint(request.topic_id_partition, epoch, offset)
         except RETRIABLE:
             return None  # read-ahead is optional
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from typing import Final
 
 import structlog
@@ -52,17 +52,25 @@ class FoundOffset:
     leader_epoch: int
 
 
-@dataclass(eq=False, repr=False)
 class OffsetForTimestamp:
     """Finds the segment in metadata and a start position in its time index, then scans batches."""
 
-    storage: RemoteStorageManager
-    finder: SegmentFinder
-    indexes: IndexSource
-    _: KW_ONLY
-    pool: ReaderPool
-    clock: Clock
-    backoff: Backoff
+    def __init__(
+        self,
+        storage: RemoteStorageManager,
+        finder: SegmentFinder,
+        indexes: IndexSource,
+        *,
+        pool: ReaderPool,
+        clock: Clock,
+        backoff: Backoff,
+    ) -> None:
+        self._storage = storage
+        self._finder = finder
+        self._indexes = indexes
+        self._pool = pool
+        self._clock = clock
+        self._backoff = backoff
 
     async def find(self, query: TimestampQuery, timeout_s: float) -> FoundOffset | None:
         """The first remote record; None when the caller should search its local log.
@@ -73,13 +81,13 @@ class OffsetForTimestamp:
             RemoteResourceNotFoundError: metadata has a segment that the store does not have.
             CorruptDataError: stored bytes are corrupt.
         """
-        deadline_s = self.clock.monotonic_s() + timeout_s
-        async with self.pool.slot():
+        deadline_s = self._clock.monotonic_s() + timeout_s
+        async with self._pool.slot():
             return await retry_until(
                 lambda: self._find(query),
-                backoff=self.backoff,
+                backoff=self._backoff,
                 deadline_s=deadline_s,
-                clock=self.clock,
+                clock=self._clock,
             )
 
     async def _find(self, query: TimestampQuery) -> FoundOffset | None:
@@ -87,7 +95,7 @@ class OffsetForTimestamp:
         lineage = lineage_entries(query.lineage)
         gone: RemoteLogSegmentId | None = None
         while True:
-            segment = await self.finder.for_timestamp(
+            segment = await self._finder.for_timestamp(
                 query.topic_id_partition,
                 query.lineage,
                 query.timestamp_ms,
@@ -118,7 +126,7 @@ class OffsetForTimestamp:
         self, segment: RemoteLogSegmentMetadata, query: TimestampQuery, last_offset: int
     ) -> FoundOffset | None:
         index = TimeIndex(
-            await self.indexes.index(segment, IndexType.TIMESTAMP), segment.start_offset
+            await self._indexes.index(segment, IndexType.TIMESTAMP), segment.start_offset
         )
         begin = max(
             index.lookup(query.timestamp_ms).offset, query.log_start_offset, segment.start_offset
@@ -135,7 +143,7 @@ class OffsetForTimestamp:
         self, segment: RemoteLogSegmentMetadata, offset: int
     ) -> AsyncIterator[RecordBatch]:
         while offset <= segment.end_offset:
-            records = self.storage.fetch_records(segment, offset, _READ_BYTES, min_one_batch=True)
+            records = self._storage.fetch_records(segment, offset, _READ_BYTES, min_one_batch=True)
             async with closing(records) as pieces:
                 data = b"".join([bytes(piece) async for piece in pieces])
             batch: RecordBatch | None = None

@@ -8,7 +8,6 @@ unavailable.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from itertools import islice
 from typing import Final, TypeVar
@@ -36,21 +35,26 @@ class _NotIndexedError(Exception):
     """The local index does not cover the lookup."""
 
 
-@dataclass(eq=False, repr=False)
 class SegmentFinder:
     """Finds segments for readers. With a local index, it waits only briefly for metadata.
 
     `metadata_wait_s` is how long a lookup waits for metadata before it falls back to a local index.
     """
 
-    metadata: RemoteLogMetadataManager
-    indexes: RemoteIndexes
-    _: KW_ONLY
-    clock: Clock
-    telemetry: Telemetry
-    metadata_wait_s: float = _METADATA_WAIT_S
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        metadata: RemoteLogMetadataManager,
+        indexes: RemoteIndexes,
+        *,
+        clock: Clock,
+        telemetry: Telemetry,
+        metadata_wait_s: float = _METADATA_WAIT_S,
+    ) -> None:
+        self._metadata = metadata
+        self._indexes = indexes
+        self._clock = clock
+        self._telemetry = telemetry
+        self._metadata_wait_s = metadata_wait_s
         self._down_until_s = float("-inf")
 
     async def at(
@@ -71,7 +75,7 @@ class SegmentFinder:
         """
 
         def ask() -> Awaitable[RemoteLogSegmentMetadata | None]:
-            return self.metadata.remote_log_segment_metadata(tip, leader_epoch, offset)
+            return self._metadata.remote_log_segment_metadata(tip, leader_epoch, offset)
 
         def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
             covered = index.find_by_offset(offset)
@@ -84,7 +88,7 @@ class SegmentFinder:
             return covered.metadata
 
         if only_metadata:
-            self.indexes.mark_stale(tip, offset)
+            self._indexes.mark_stale(tip, offset)
             return await ask()
         return await self._answer(tip, ask, look)
 
@@ -92,12 +96,12 @@ class SegmentFinder:
         """Find a run (see `SegmentRuns`) in the local index; None if metadata must be queried."""
         tip = request.topic_id_partition
         if request.fresh:
-            self.indexes.mark_stale(tip, request.fetch_offset)
+            self._indexes.mark_stale(tip, request.fetch_offset)
             return None
-        if not self.indexes.is_ready(tip):
+        if not self._indexes.is_ready(tip):
             return None
         try:
-            return await self.indexes.read(tip, partial(_run, request))
+            return await self._indexes.read(tip, partial(_run, request))
         except _NotIndexedError:
             return None
 
@@ -113,7 +117,7 @@ class SegmentFinder:
         """The first finished segment of a lineage with records at or after a timestamp and an offset; None when none is remote."""
 
         def ask() -> Awaitable[RemoteLogSegmentMetadata | None]:
-            return self.metadata.find_segment_for_timestamp(tip, lineage, timestamp_ms, min_offset)
+            return self._metadata.find_segment_for_timestamp(tip, lineage, timestamp_ms, min_offset)
 
         def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
             entries = [LeaderEpochEntry(*entry) for entry in lineage.items()]
@@ -158,7 +162,7 @@ class SegmentFinder:
         for number, entry in enumerate(lineage):
             if number < len(ends) and ends[number] <= offset:
                 continue
-            segment = await self.metadata.next_segment_with_txn_index(
+            segment = await self._metadata.next_segment_with_txn_index(
                 tip, entry.epoch, max(offset, entry.start_offset)
             )
             # The epoch's leader may have written segments after the lineage left the epoch.
@@ -177,18 +181,18 @@ class SegmentFinder:
         Raises:
             UnavailableError, DeadlineExceededError: neither source is available.
         """
-        if not self.indexes.has(tip):
+        if not self._indexes.has(tip):
             return await ask()
-        if self.clock.monotonic_s() < self._down_until_s:
+        if self._clock.monotonic_s() < self._down_until_s:
             try:
                 return await self._look(tip, look)
             except _NotIndexedError:
                 return await ask()
         try:
-            async with asyncio.timeout(self.metadata_wait_s):
+            async with asyncio.timeout(self._metadata_wait_s):
                 return await ask()
         except (TimeoutError, *RETRIABLE) as error:
-            self._down_until_s = self.clock.monotonic_s() + _ASK_AGAIN_S
+            self._down_until_s = self._clock.monotonic_s() + _ASK_AGAIN_S
             try:
                 return await self._look(tip, look)
             except _NotIndexedError:
@@ -198,10 +202,10 @@ class SegmentFinder:
         return await ask()
 
     async def _look(self, tip: TopicIdPartition, look: Callable[[RemoteIndex], T]) -> T:
-        answers = await self.indexes.read(tip, lambda index: [look(index)])
+        answers = await self._indexes.read(tip, lambda index: [look(index)])
         if not answers:
             raise _NotIndexedError
-        self.telemetry.count("index.answers", 1, tip.topic)
+        self._telemetry.count("index.answers", 1, tip.topic)
         return answers[0]
 
 

@@ -2,7 +2,6 @@
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from aquifer_core.ports import Clock
@@ -17,39 +16,44 @@ _USED_UP_SHARE: Final = 0.1
 _MAX_TASKS: Final = 1000
 
 
-@dataclass(eq=False, repr=False)
 class ExpectedDescribes:
     """Scans the tasks that are due soon. One scan briefly serves all brokers and yields each request once.
 
     `due_within` lists the tasks that are due within `horizon_s`. A copy task asks for `copy_max_segments` segments.
     """
 
-    registry: Registry
-    due_within: Callable[[float, int], list[TaskKey]]
-    _: KW_ONLY
-    clock: Clock
-    horizon_s: float
-    copy_max_segments: int
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        due_within: Callable[[float, int], list[TaskKey]],
+        *,
+        clock: Clock,
+        horizon_s: float,
+        copy_max_segments: int,
+    ) -> None:
+        self._registry = registry
+        self._due_within = due_within
+        self._clock = clock
+        self._horizon_s = horizon_s
+        self._copy_max_segments = copy_max_segments
         self._looked_s = float("-inf")
         self._truncated = False
         self._by_address: dict[str, deque[LogQuery]] = {}
 
     def at(self, address: str) -> Iterator[LogQuery]:
         """A broker's upcoming requests; each is returned once per scan."""
-        looked_s_ago = self.clock.monotonic_s() - self._looked_s
+        looked_s_ago = self._clock.monotonic_s() - self._looked_s
         used_up = self._truncated and not self._by_address.get(address)
-        if looked_s_ago >= self.horizon_s * (_USED_UP_SHARE if used_up else _REFRESH_SHARE):
+        if looked_s_ago >= self._horizon_s * (_USED_UP_SHARE if used_up else _REFRESH_SHARE):
             self._scan()
         questions = self._by_address.get(address)
         while questions:
             yield questions.popleft()
 
     def _scan(self) -> None:
-        due = self.due_within(self.horizon_s, _MAX_TASKS)
+        due = self._due_within(self._horizon_s, _MAX_TASKS)
         self._truncated = len(due) >= _MAX_TASKS
-        self._looked_s = self.clock.monotonic_s()
+        self._looked_s = self._clock.monotonic_s()
         self._by_address = defaultdict(deque)
         for key in due:
             if (expected := self._expected(key)) is not None:
@@ -59,19 +63,19 @@ class ExpectedDescribes:
     def _expected(self, key: TaskKey) -> tuple[str, LogQuery] | None:
         tip = key.topic_id_partition
         if key.type is TaskType.FOLLOWER:
-            follower = self.registry.follower(tip, key.broker_id)
+            follower = self._registry.follower(tip, key.broker_id)
             return (
                 None if follower is None else (follower.address, LogQuery(topic_id_partition=tip))
             )
         if key.type not in (TaskType.COPY, TaskType.EXPIRATION):
             return None
-        leader = self.registry.observed_leader(tip)
+        leader = self._registry.observed_leader(tip)
         if leader is None or leader.work.fenced:
             return None
         copied = leader.work.copied_offset
         query = LogQuery(
             topic_id_partition=tip,
             segments_from_offset=0 if copied is None else copied + 1,
-            max_segments=self.copy_max_segments if key.type is TaskType.COPY else 0,
+            max_segments=self._copy_max_segments if key.type is TaskType.COPY else 0,
         )
         return leader.address, query

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import structlog
@@ -33,7 +32,6 @@ _NOTHING_REMOTE: Final = -1
 DeclareStarts = Callable[[Sequence[tuple[TopicIdPartition, int]]], Awaitable[None]]
 
 
-@dataclass(eq=False, repr=False)
 class LeaderLogs:
     """Describes the logs of leaders and makes metadata and broker agree at the start of a leader epoch.
 
@@ -41,21 +39,29 @@ class LeaderLogs:
         activate: Set by the owner; has an idle task look at what another task has found out.
     """
 
-    registry: Registry
-    brokers: BrokerConnections
-    metadata: RemoteLogMetadataManager
-    summaries: SummaryLookup
-    indexes: RemoteIndexes
-    _: KW_ONLY
-    declare_starts: DeclareStarts | None = None
-    new_leaders: NewLeaders | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        brokers: BrokerConnections,
+        metadata: RemoteLogMetadataManager,
+        summaries: SummaryLookup,
+        indexes: RemoteIndexes,
+        *,
+        declare_starts: DeclareStarts | None = None,
+        new_leaders: NewLeaders | None = None,
+    ) -> None:
+        self._registry = registry
+        self._brokers = brokers
+        self._metadata = metadata
+        self._summaries = summaries
+        self._indexes = indexes
+        self._declare_starts = declare_starts
+        self._new_leaders = new_leaders
         self.activate: Callable[[TaskKey], None] = lambda _: None
 
     def broker(self, assignment: Assignment) -> BrokerLogs:
         """The logs of an assignment's broker."""
-        return self.brokers.logs_at(assignment.address)
+        return self._brokers.logs_at(assignment.address)
 
     async def describe(
         self, assignment: Assignment, *, segments_from_offset: int = 0, max_segments: int = 0
@@ -88,8 +94,8 @@ class LeaderLogs:
         """
         work = assignment.work
         log: LogDescription | None = None
-        if self.new_leaders is not None and not work.announced:
-            await self.new_leaders.begin_together(assignment, self._begin_ahead)
+        if self._new_leaders is not None and not work.announced:
+            await self._new_leaders.begin_together(assignment, self._begin_ahead)
         async with work.beginning:
             if is_first := not work.announced or work.copied_offset is None:
                 log = await self._begin(assignment, max_segments)
@@ -123,7 +129,7 @@ class LeaderLogs:
         """Report the highest remote offset to the partition's local remote index."""
         if (copied := assignment.work.copied_offset) is not None:
             tip = assignment.topic_id_partition
-            self.indexes.set_target(tip, log.leader_epochs, log.log_start_offset, copied)
+            self._indexes.set_target(tip, log.leader_epochs, log.log_start_offset, copied)
 
     async def _catch_up(
         self, assignment: Assignment, log: LogDescription, max_segments: int
@@ -145,7 +151,7 @@ class LeaderLogs:
     async def _count_from(self, assignment: Assignment, offset: int) -> int:
         """Counts the segments from an offset on, up to the number that one merge needs. That is also the result if metadata does not respond."""
         count = 0
-        listing = listed_segments(self.metadata, assignment.topic_id_partition, offset)
+        listing = listed_segments(self._metadata, assignment.topic_id_partition, offset)
         try:
             async with closing(listing):
                 async for _ in listing:
@@ -157,8 +163,8 @@ class LeaderLogs:
         return max(count, 1)
 
     async def _highest_remote_offset(self, assignment: Assignment, log: LogDescription) -> int:
-        summary = await self.summaries.summary(assignment.topic_id_partition)
-        highest = await find_highest_remote_offset(self.metadata, log, summary)
+        summary = await self._summaries.summary(assignment.topic_id_partition)
+        highest = await find_highest_remote_offset(self._metadata, log, summary)
         _check_same_epoch(assignment)
         return highest
 
@@ -174,7 +180,7 @@ class LeaderLogs:
 
     async def highest_remote_end(self, assignment: Assignment) -> int:
         """Highest end offset of all listed segments; -1 if there is none or summaries are unsupported."""
-        summary = await self.summaries.summary(assignment.topic_id_partition)
+        summary = await self._summaries.summary(assignment.topic_id_partition)
         return -1 if summary is None else summary.highest_end_offset
 
     async def _begin(
@@ -183,12 +189,12 @@ class LeaderLogs:
         """Starts a leader epoch. Returns the log's description from offset 0, or None if raising its log start has outdated that."""
         work, tip = assignment.work, assignment.topic_id_partition
         log = await self.describe(assignment, max_segments=max_segments)
-        await self.summaries.announce(tip, assignment.leader_epoch)
+        await self._summaries.announce(tip, assignment.leader_epoch)
         _check_same_epoch(assignment)
         work.announced = True
-        summary = await self.summaries.summary(tip)
-        log_start = await find_log_start_offset(self.metadata, log, summary)
-        recorded = await _recorded_offset(self.metadata, tip, summary)
+        summary = await self._summaries.summary(tip)
+        log_start = await find_log_start_offset(self._metadata, log, summary)
+        recorded = await _recorded_offset(self._metadata, tip, summary)
         if recorded is not None and recorded > log_start:
             await self._replace_log_start(assignment, recorded, log_start)
         raises = log_start > log.log_start_offset
@@ -196,7 +202,7 @@ class LeaderLogs:
             await self.raise_log_start(assignment, log_start)
         if summary is None or summary.unfinished_segments:
             await self._adopt_abandoned(assignment)
-        highest = await find_highest_remote_offset(self.metadata, log, summary)
+        highest = await find_highest_remote_offset(self._metadata, log, summary)
         _check_same_epoch(assignment)
         if work.copied_offset is None:
             work.copied_offset = highest
@@ -223,8 +229,8 @@ class LeaderLogs:
             recorded=recorded,
             log_start_offset=offset,
         )
-        if isinstance(self.metadata, LogStarts):
-            await self.metadata.replace_log_start(tip, recorded, offset, assignment.leader_epoch)
+        if isinstance(self._metadata, LogStarts):
+            await self._metadata.replace_log_start(tip, recorded, offset, assignment.leader_epoch)
 
     async def _adopt_abandoned(self, assignment: Assignment) -> None:
         """Schedule the rollback of copies that another manager abandoned.
@@ -234,7 +240,7 @@ class LeaderLogs:
         """
         work = assignment.work
         async with closing(
-            self.metadata.list_remote_log_segments(assignment.topic_id_partition)
+            self._metadata.list_remote_log_segments(assignment.topic_id_partition)
         ) as listing:
             abandoned = [
                 segment
@@ -255,8 +261,8 @@ class LeaderLogs:
 
     async def expire_below(self, assignment: Assignment, log_start_offset: int) -> None:
         """Raises the log start for retention, after declaring it to the audit. Idempotent."""
-        if self.declare_starts is not None:
-            await self.declare_starts([(assignment.topic_id_partition, log_start_offset)])
+        if self._declare_starts is not None:
+            await self._declare_starts([(assignment.topic_id_partition, log_start_offset)])
             _check_same_epoch(assignment)
         await self.raise_log_start(assignment, log_start_offset)
 
@@ -276,7 +282,7 @@ class LeaderLogs:
         if log_start_offset <= 0 and work.copied_offset == _NOTHING_REMOTE:
             # While nothing is remote, no record is equivalent to a record of 0.
             return
-        await self.metadata.update_earliest_log_offset(
+        await self._metadata.update_earliest_log_offset(
             assignment.topic_id_partition, log_start_offset, assignment.leader_epoch
         )
         _check_same_epoch(assignment)
@@ -285,7 +291,7 @@ class LeaderLogs:
 
     def fence(self, assignment: Assignment, error: StaleLeaderEpochError) -> bool:
         """Stops a fenced leader's tasks until the partition is announced again."""
-        fenced = self.registry.fence(assignment)
+        fenced = self._registry.fence(assignment)
         if fenced:
             logger.warning(
                 "leader_fenced",

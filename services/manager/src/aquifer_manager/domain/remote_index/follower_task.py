@@ -1,7 +1,5 @@
 """Updates a follower's highest remote offset, log start offset and remote index."""
 
-from dataclasses import dataclass
-
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
@@ -18,18 +16,25 @@ from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.scheduling.tasks import Idle, TaskKey, TaskOutcome
 
 
-@dataclass(eq=False, repr=False)
 class FollowerTask:
     """Updates a follower's remote offsets, which its local retention needs, and its local remote index.
 
     Copies and deletes nothing remote.
     """
 
-    registry: Registry
-    brokers: BrokerConnections
-    metadata: RemoteLogMetadataManager
-    summaries: SummaryLookup
-    indexes: RemoteIndexes
+    def __init__(
+        self,
+        registry: Registry,
+        brokers: BrokerConnections,
+        metadata: RemoteLogMetadataManager,
+        summaries: SummaryLookup,
+        indexes: RemoteIndexes,
+    ) -> None:
+        self._registry = registry
+        self._brokers = brokers
+        self._metadata = metadata
+        self._summaries = summaries
+        self._indexes = indexes
 
     async def run(self, key: TaskKey) -> TaskOutcome:
         """Updates one follower.
@@ -39,21 +44,21 @@ class FollowerTask:
             AquiferError: metadata or the broker did not respond.
         """
         tip = key.topic_id_partition
-        assignment = self.registry.follower(tip, key.broker_id)
+        assignment = self._registry.follower(tip, key.broker_id)
         if assignment is None:
             return TaskOutcome()
-        broker = self.brokers.logs_at(assignment.address)
+        broker = self._brokers.logs_at(assignment.address)
         (log,) = await broker.describe_logs([LogQuery(topic_id_partition=tip)])
         if log is None or log.leader_epoch != assignment.leader_epoch:
             raise NotLeaderError(
                 f"{tip}: broker {key.broker_id} is not a follower in epoch {assignment.leader_epoch}",
                 metadata={"topicIdPartition": str(tip)},
             )
-        summary = await self.summaries.summary(tip)
-        highest = await find_highest_remote_offset(self.metadata, log, summary)
-        recorded = await find_recorded_log_start(self.metadata, log, summary)
+        summary = await self._summaries.summary(tip)
+        highest = await find_highest_remote_offset(self._metadata, log, summary)
+        recorded = await find_recorded_log_start(self._metadata, log, summary)
         start = log.log_start_offset if recorded is None else recorded
-        self.indexes.set_target(tip, log.leader_epochs, start, highest)
+        self._indexes.set_target(tip, log.leader_epochs, start, highest)
         raises_start = start > log.log_start_offset
         if highest > log.highest_remote_offset or raises_start:
             await broker.update_remote_log_offsets(

@@ -7,7 +7,7 @@ store, so no task waits for it. A lost index is rebuilt from metadata and the st
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import replace
 from itertools import islice
 from math import ceil, inf
 from typing import Final, TypeVar
@@ -55,32 +55,37 @@ _MAX_SWEEPS: Final = 360
 T = TypeVar("T")
 
 
-@dataclass(eq=False, repr=False)
 class RemoteIndexes:
     """The local remote indexes of this manager's partitions.
 
     An index that is not used for `unused_for_s` is deleted.
     """
 
-    metadata: RemoteLogMetadataManager
-    storage: RemoteStorageManager
-    store: RemoteIndexStore
-    _: KW_ONLY
-    clock: Clock
-    unused_for_s: float
-
-    def __post_init__(self) -> None:
-        can_replace = isinstance(self.metadata, SegmentReplacement)
+    def __init__(
+        self,
+        metadata: RemoteLogMetadataManager,
+        storage: RemoteStorageManager,
+        store: RemoteIndexStore,
+        *,
+        clock: Clock,
+        unused_for_s: float,
+    ) -> None:
+        self._metadata = metadata
+        self._storage = storage
+        self._store = store
+        self._clock = clock
+        self._unused_for_s = unused_for_s
+        can_replace = isinstance(metadata, SegmentReplacement)
         self._summaries = (
-            self.metadata if can_replace and isinstance(self.metadata, PartitionSummaries) else None
+            metadata if can_replace and isinstance(metadata, PartitionSummaries) else None
         )
         self._partitions: dict[TopicIdPartition, IndexedPartition] = {}
         self._behind: dict[TopicIdPartition, None] = {}
         # When each index that is compared at every interval was last read or changed.
         self._watched_s: dict[TopicIdPartition, float] = {}
-        self._swept_s = self.clock.monotonic_s()
+        self._swept_s = clock.monotonic_s()
         self._kept_bytes = 0
-        self._evicted_s = self.clock.monotonic_s()
+        self._evicted_s = clock.monotonic_s()
 
     @property
     def behind(self) -> int:
@@ -148,7 +153,7 @@ class RemoteIndexes:
             async with limit:
                 await self._turn(tip)
 
-        now_s = self.clock.monotonic_s()
+        now_s = self._clock.monotonic_s()
         async with asyncio.TaskGroup() as group:
             for tip in list(self._behind):
                 if self._partitions[tip].not_before_s <= now_s:
@@ -171,7 +176,7 @@ class RemoteIndexes:
             return False
         return (
             self._summaries is None
-            or self.clock.monotonic_s() - partition.compared_s < _COMPARED_FOR_S
+            or self._clock.monotonic_s() - partition.compared_s < _COMPARED_FOR_S
         )
 
     def has(self, tip: TopicIdPartition) -> bool:
@@ -193,10 +198,10 @@ class RemoteIndexes:
     def _partition(self, tip: TopicIdPartition) -> IndexedPartition:
         partition = self._partitions.get(tip)
         if partition is None:
-            partition = IndexedPartition(topic_id_partition=tip, store=self.store)
+            partition = IndexedPartition(topic_id_partition=tip, store=self._store)
             self._partitions[tip] = partition
             self._watched_s[tip] = -inf  # compared once
-        partition.used_s = self.clock.monotonic_s()
+        partition.used_s = self._clock.monotonic_s()
         return partition
 
     def _want(
@@ -214,7 +219,7 @@ class RemoteIndexes:
             self._behind[partition.topic_id_partition] = None
 
     def _watch(self, partition: IndexedPartition) -> None:
-        self._watched_s[partition.topic_id_partition] = self.clock.monotonic_s()
+        self._watched_s[partition.topic_id_partition] = self._clock.monotonic_s()
 
     def _due_for_comparison(self, now_s: float) -> list[IndexedPartition]:
         """The indexes that are in use, and a share of the others, which are read when metadata is unavailable."""
@@ -233,7 +238,7 @@ class RemoteIndexes:
         return due
 
     async def _follow_replacements(self) -> None:
-        now_s = self.clock.monotonic_s()
+        now_s = self._clock.monotonic_s()
         if self._summaries is None or not (due := self._due_for_comparison(now_s)):
             return
         try:
@@ -262,7 +267,7 @@ class RemoteIndexes:
             if segment.generation != generation:
                 self._take(partition, start_offset)
         with suppress(CorruptIndexError, OSError):  # the turn that follows reports it
-            await cut_replaced(self.metadata, partition)
+            await cut_replaced(self._metadata, partition)
             partition.generation, partition.compared_s = generation, now_s
         partition.nothing_until = 0
         if partition.wanted is not None:
@@ -277,7 +282,7 @@ class RemoteIndexes:
         except Exception as error:
             partition.failures += 1
             pause_s = _BACKOFF.delay_s(partition.failures)
-            partition.not_before_s = self.clock.monotonic_s() + pause_s
+            partition.not_before_s = self._clock.monotonic_s() + pause_s
             logger.warning(
                 "remote_index_not_updated",
                 topic=tip.topic,
@@ -317,7 +322,7 @@ class RemoteIndexes:
         if offset is None or epoch is None:
             return
         tip = partition.topic_id_partition
-        known = await self.metadata.remote_log_segment_metadata(tip, epoch, offset)
+        known = await self._metadata.remote_log_segment_metadata(tip, epoch, offset)
         covered = await partition.use(lambda index: index.find_by_offset(offset))
         if covered is not None and (
             known is None or known.segment_id != covered.metadata.segment_id
@@ -336,7 +341,7 @@ class RemoteIndexes:
         epoch = wanted.epoch_at(offset)
         if epoch is None:
             return None
-        segment = await self.metadata.remote_log_segment_metadata(
+        segment = await self._metadata.remote_log_segment_metadata(
             partition.topic_id_partition, epoch, offset
         )
         if segment is None or valid_until(segment, wanted.lineage, offset) is None:
@@ -355,7 +360,7 @@ class RemoteIndexes:
         if copied is not None and copied.metadata.segment_id == segment.segment_id:
             data = copied.remote_log_index
         else:
-            data = await self.storage.fetch_index(segment, IndexType.REMOTE_LOG_INDEX)
+            data = await self._storage.fetch_index(segment, IndexType.REMOTE_LOG_INDEX)
         last_offset = valid_until(segment, wanted.lineage, offset)
         assert last_offset is not None
         table = await asyncio.to_thread(RemoteLogIndex.parse, data)
@@ -364,7 +369,7 @@ class RemoteIndexes:
 
     async def _next_start(self, tip: TopicIdPartition, wanted: Coverage, offset: int) -> int:
         """Start of the lineage's next segment after a gap."""
-        async with closing(segments_from(self.metadata, tip, offset + 1)) as listing:
+        async with closing(segments_from(self._metadata, tip, offset + 1)) as listing:
             async for segment in listing:
                 if (
                     segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
@@ -389,14 +394,14 @@ class RemoteIndexes:
 
     async def _evict_unused(self) -> None:
         """Drop long-unused partitions and delete their indexes."""
-        now_s = self.clock.monotonic_s()
+        now_s = self._clock.monotonic_s()
         if now_s - self._evicted_s < _EVICT_INTERVAL_S:
             return
         self._evicted_s = now_s
         for partition in list(self._partitions.values()):
             partition.is_maintained = False
-            if now_s - partition.used_s > self.unused_for_s:
+            if now_s - partition.used_s > self._unused_for_s:
                 self._drop(partition)
         used = list(self._partitions)
-        if deleted := await asyncio.to_thread(self.store.delete_unused, used, self.unused_for_s):
+        if deleted := await asyncio.to_thread(self._store.delete_unused, used, self._unused_for_s):
             logger.info("unused_remote_indexes_deleted", count=deleted)

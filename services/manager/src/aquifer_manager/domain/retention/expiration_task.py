@@ -1,6 +1,6 @@
 """Deletes expired remote segments of a partition that a broker leads (Kafka's RLMExpirationTask)."""
 
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import replace
 
 from aquifer_core.errors import RemoteResourceNotFoundError, StaleLeaderEpochError
 from aquifer_core.ports import (
@@ -42,7 +42,6 @@ from aquifer_manager.domain.scheduling.tasks import (
 _NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=0)
 
 
-@dataclass(eq=False, repr=False)
 class ExpirationTask:
     """Plans retention in metadata, advances the log start, then deletes the segments.
 
@@ -50,19 +49,34 @@ class ExpirationTask:
     An unfinished copy is deleted at the age of `copy_abandoned_after_ms`. The task is queued again after `segments_per_run`.
     """
 
-    registry: Registry
-    logs: LeaderLogs
-    metadata: RemoteLogMetadataManager
-    deletion: SegmentDeletion
-    copies: SegmentCopy
-    _: KW_ONLY
-    summaries: SummaryLookup
-    successors: Successors
-    clock: Clock
-    telemetry: Telemetry
-    overrides: RetentionOverrides
-    copy_abandoned_after_ms: int
-    segments_per_run: int = 1000
+    def __init__(
+        self,
+        registry: Registry,
+        logs: LeaderLogs,
+        metadata: RemoteLogMetadataManager,
+        deletion: SegmentDeletion,
+        copies: SegmentCopy,
+        *,
+        summaries: SummaryLookup,
+        successors: Successors,
+        clock: Clock,
+        telemetry: Telemetry,
+        overrides: RetentionOverrides,
+        copy_abandoned_after_ms: int,
+        segments_per_run: int = 1000,
+    ) -> None:
+        self._registry = registry
+        self._logs = logs
+        self._metadata = metadata
+        self._deletion = deletion
+        self._copies = copies
+        self._summaries = summaries
+        self._successors = successors
+        self._clock = clock
+        self._telemetry = telemetry
+        self._overrides = overrides
+        self.copy_abandoned_after_ms = copy_abandoned_after_ms
+        self._segments_per_run = segments_per_run
 
     async def run(self, key: TaskKey) -> TaskOutcome:
         """Deletes the segments that have expired.
@@ -70,16 +84,16 @@ class ExpirationTask:
         Raises:
             AquiferError: a step failed, or some segments could not be deleted; the next run continues.
         """
-        assignment = self.registry.leader(key.topic_id_partition)
+        assignment = self._registry.leader(key.topic_id_partition)
         if assignment is None:
             return TaskOutcome()
         tip = key.topic_id_partition
         attributes = {"leader_epoch": assignment.leader_epoch, "routine": True}
-        with self.telemetry.span("expire check", tip, attributes):
+        with self._telemetry.span("expire check", tip, attributes):
             try:
                 return await self._run(assignment)
             except StaleLeaderEpochError as error:
-                self.logs.fence(assignment, error)
+                self._logs.fence(assignment, error)
                 raise
 
     async def dry_run(self, key: TaskKey) -> TaskOutcome:
@@ -89,21 +103,21 @@ class ExpirationTask:
             RemoteResourceNotFoundError: the partition's leader is not registered here.
         """
         tip = key.topic_id_partition
-        assignment = self.registry.leader(tip)
+        assignment = self._registry.leader(tip)
         if assignment is None:
             raise RemoteResourceNotFoundError(
                 f"the leader of {tip} is not registered with this manager"
             )
-        log = await self.logs.describe(assignment)
+        log = await self._logs.describe(assignment)
         plan = await self.plan(assignment, log)
         return TaskOutcome(actions=tuple(_action(candidate) for candidate in plan.candidates))
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
         if assignment.config.remote_log_copy_disable:
             # No copy task remains to resolve its copies, and they would block retention.
-            await self.copies.settle(assignment.work, assignment.broker_id)
-        log = await self.logs.prepare(assignment)
-        await self.logs.record_log_start(assignment, log.log_start_offset)
+            await self._copies.settle(assignment.work, assignment.broker_id)
+        log = await self._logs.prepare(assignment)
+        await self._logs.record_log_start(assignment, log.log_start_offset)
         if assignment.config.expiration_paused:
             return TaskOutcome(
                 idle=None if assignment.work.in_progress else Idle.while_unchanged(log)
@@ -112,7 +126,7 @@ class ExpirationTask:
         if not plan.candidates:
             return TaskOutcome(idle=idle_of(assignment.work.idle_plan, log))
         tip = assignment.topic_id_partition
-        with self.telemetry.span("expire", tip, {"leader_epoch": assignment.leader_epoch}):
+        with self._telemetry.span("expire", tip, {"leader_epoch": assignment.leader_epoch}):
             return await self._expire(assignment, log, plan)
 
     async def _expire(
@@ -120,13 +134,13 @@ class ExpirationTask:
     ) -> TaskOutcome:
         await self._raise_log_start(assignment, log, plan)
         log_start_offset = max(log.log_start_offset, plan.new_log_start_offset or 0)
-        deletable, kept = await self.successors.deletable(plan.candidates, log_start_offset)
+        deletable, kept = await self._successors.deletable(plan.candidates, log_start_offset)
         # Recent failures go last, so that they cannot starve other deletions.
         ordered = sorted(
-            deletable, key=lambda candidate: self.deletion.last_failure_ms(candidate.metadata)
+            deletable, key=lambda candidate: self._deletion.last_failure_ms(candidate.metadata)
         )
-        chosen = ordered[: self.segments_per_run]
-        run = ExpirationRun(assignment, self.deletion, self.telemetry, self.registry.is_current)
+        chosen = ordered[: self._segments_per_run]
+        run = ExpirationRun(assignment, self._deletion, self._telemetry, self._registry.is_current)
         await run.delete(chosen)
         actions, failures = list(map(_action, run.deleted)), run.failures + kept
         more = len(ordered) > len(chosen)
@@ -136,7 +150,7 @@ class ExpirationTask:
 
     def retention(self, config: TopicConfig) -> EffectiveRetention:
         """A topic's effective remote retention."""
-        return effective_retention(config, self.overrides)
+        return effective_retention(config, self._overrides)
 
     async def plan(self, assignment: Assignment, log: LogDescription) -> RetentionPlan:
         """What retention would delete now, given the leader's log; changes nothing.
@@ -154,10 +168,10 @@ class ExpirationTask:
         empty, work.empty_summary = work.empty_summary, None
         if empty is not None and log.highest_remote_offset >= 0:
             empty = None
-        summary = None if policy.in_progress else empty or await self.summaries.summary(tip)
+        summary = None if policy.in_progress else empty or await self._summaries.summary(tip)
         if summary is None:
             return await self._plan(assignment, log, policy)
-        if known and is_still_empty(known, log, policy, summary, expiry_time_ms(self.clock)):
+        if known and is_still_empty(known, log, policy, summary, expiry_time_ms(self._clock)):
             work.idle_plan = known
             return _NOTHING
         plan = _NOTHING if not summary.segments else await self._plan(assignment, log, policy)
@@ -179,17 +193,17 @@ class ExpirationTask:
     async def _plan(
         self, assignment: Assignment, log: LogDescription, policy: RetentionPolicy
     ) -> RetentionPlan:
-        tip, now_ms = assignment.topic_id_partition, expiry_time_ms(self.clock)
-        plan = await self.metadata.list_retention_candidates(tip, log.lineage(), policy, now_ms)
+        tip, now_ms = assignment.topic_id_partition, expiry_time_ms(self._clock)
+        plan = await self._metadata.list_retention_candidates(tip, log.lineage(), policy, now_ms)
         if not policy.local_only_bytes or not _goes_by_size(plan):
             return plan
-        highest_end = await self.logs.highest_remote_end(assignment)
+        highest_end = await self._logs.highest_remote_end(assignment)
         if assignment.work.knows_all_copies(log, highest_end):
             return plan
         # Another manager is copying, so its latest segments may also have been counted as
         # local-only.
         policy = replace(policy, local_only_bytes=0)
-        return await self.metadata.list_retention_candidates(tip, log.lineage(), policy, now_ms)
+        return await self._metadata.list_retention_candidates(tip, log.lineage(), policy, now_ms)
 
     async def _raise_log_start(
         self, assignment: Assignment, log: LogDescription, plan: RetentionPlan
@@ -203,7 +217,7 @@ class ExpirationTask:
         if new_start is None or new_start <= log.log_start_offset:
             return
         check_offsets(offsets.starting_at(new_start), work, "after_delete")
-        await self.logs.expire_below(assignment, new_start)
+        await self._logs.expire_below(assignment, new_start)
 
 
 def _goes_by_size(plan: RetentionPlan) -> bool:

@@ -6,7 +6,6 @@ several can run it concurrently.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import structlog
@@ -41,22 +40,28 @@ _State = RemotePartitionDeleteState
 _SegmentState = RemoteLogSegmentState
 
 
-@dataclass(eq=False, repr=False)
 class PartitionDeletionTask:
     """Deletes a marked partition: records STARTED, deletes every segment and then whatever else the store has of it, records FINISHED. Retried forever.
 
     A copy older than `copy_abandoned_after_ms` writes no more objects. The task is queued again after `segments_per_run`.
     """
 
-    metadata: RemoteLogMetadataManager
-    deletion: SegmentDeletion
-    _: KW_ONLY
-    clock: Clock
-    telemetry: Telemetry
-    copy_abandoned_after_ms: int
-    segments_per_run: int = DELETED_SEGMENTS.most
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        metadata: RemoteLogMetadataManager,
+        deletion: SegmentDeletion,
+        *,
+        clock: Clock,
+        telemetry: Telemetry,
+        copy_abandoned_after_ms: int,
+        segments_per_run: int = DELETED_SEGMENTS.most,
+    ) -> None:
+        self._metadata = metadata
+        self._deletion = deletion
+        self._clock = clock
+        self._telemetry = telemetry
+        self._copy_abandoned_after_ms = copy_abandoned_after_ms
+        self._segments_per_run = segments_per_run
         self._deletions = asyncio.Semaphore(_SEGMENTS_AT_ONCE)
         self._writes = asyncio.Semaphore(_WRITES_AT_ONCE)
 
@@ -67,9 +72,9 @@ class PartitionDeletionTask:
             AquiferError: a step failed, or some segments could not be deleted; the next run continues.
         """
         tip = key.topic_id_partition
-        with self.telemetry.span("delete partition", tip, {}):
+        with self._telemetry.span("delete partition", tip, {}):
             if not await self._start(tip):
-                self.telemetry.end_series(tip.topic)
+                self._telemetry.end_series(tip.topic)
                 return TaskOutcome(finished=True)
             segments, complete = await self._list(tip)
             actions, waiting = await self._delete_all(segments, complete=complete)
@@ -77,9 +82,9 @@ class PartitionDeletionTask:
                 logger.info("partition_deletion_waits_for_copies", topic=tip.topic, copies=waiting)
             if waiting or not complete:
                 return TaskOutcome(actions=actions, more_work=bool(actions) and not complete)
-            await self.deletion.delete_remains(tip)
+            await self._deletion.delete_remains(tip)
             await self._record(tip, _State.DELETE_PARTITION_FINISHED)
-        self.telemetry.end_series(tip.topic)
+        self._telemetry.end_series(tip.topic)
         logger.info("partition_deleted", topic=tip.topic, partition=tip.partition)
         return TaskOutcome(actions=actions, finished=True)
 
@@ -94,11 +99,11 @@ class PartitionDeletionTask:
         return True
 
     async def _record(self, tip: TopicIdPartition, state: RemotePartitionDeleteState) -> None:
-        await self.metadata.put_remote_partition_delete_metadata(
+        await self._metadata.put_remote_partition_delete_metadata(
             RemotePartitionDeleteMetadata(
                 topic_id_partition=tip,
                 state=state,
-                event_timestamp_ms=self.clock.now_ms(),
+                event_timestamp_ms=self._clock.now_ms(),
                 broker_id=_NO_BROKER_ID,
             )
         )
@@ -111,11 +116,11 @@ class PartitionDeletionTask:
         started: list[RemoteLogSegmentMetadata] = []
         segments: list[RemoteLogSegmentMetadata] = []
         failed: list[RemoteLogSegmentMetadata] = []
-        limit = self.segments_per_run
+        limit = self._segments_per_run
         try:
-            async with closing(self.metadata.list_remote_log_segments(tip)) as listing:
+            async with closing(self._metadata.list_remote_log_segments(tip)) as listing:
                 async for segment in listing:
-                    if self.deletion.last_failure_ms(segment):
+                    if self._deletion.last_failure_ms(segment):
                         failed.append(segment)
                     elif segment.state is _SegmentState.DELETE_SEGMENT_STARTED:
                         if len(started) <= limit:
@@ -127,7 +132,7 @@ class PartitionDeletionTask:
         except RemoteResourceNotFoundError as error:
             if error.reason is not ErrorReason.PARTITION_NOT_FOUND:
                 raise
-        segments += started + sorted(failed, key=self.deletion.last_failure_ms)
+        segments += started + sorted(failed, key=self._deletion.last_failure_ms)
         return segments[:limit], len(segments) <= limit
 
     async def _delete_all(
@@ -153,20 +158,20 @@ class PartitionDeletionTask:
                 if not are_marked and not await self._mark(segment):
                     gone.append(segment)
                     return
-                await self.deletion.delete_objects(segment)
+                await self._deletion.delete_objects(segment)
                 if not await self._may_be_written(segment):
                     erased.append(segment)
 
         async def finish(segment: RemoteLogSegmentMetadata) -> None:
             async with self._writes:
-                await self.deletion.finish(
+                await self._deletion.finish(
                     segment, reason=_REASON, broker_id=segment.broker_id, leader_epoch=None
                 )
             gone.append(segment)
 
-        are_marked = await self.deletion.mark_all(segments, reason=_REASON)
+        are_marked = await self._deletion.mark_all(segments, reason=_REASON)
         await gather_all(attempt(erase, segment) for segment in segments)
-        if await self.deletion.finish_all(erased, reason=_REASON):
+        if await self._deletion.finish_all(erased, reason=_REASON):
             gone += erased
         else:
             await gather_all(attempt(finish, segment) for segment in erased)
@@ -183,7 +188,7 @@ class PartitionDeletionTask:
         if segment.state is not _SegmentState.DELETE_SEGMENT_STARTED:
             try:
                 async with self._writes:
-                    await self.deletion.mark(
+                    await self._deletion.mark(
                         segment, reason=_REASON, broker_id=segment.broker_id, leader_epoch=None
                     )
             except InvalidStateTransitionError:
@@ -199,7 +204,7 @@ class PartitionDeletionTask:
         """
         if segment.state is _SegmentState.COPY_SEGMENT_FINISHED:
             return False
-        history = await self.metadata.segment_history(segment.segment_id)
+        history = await self._metadata.segment_history(segment.segment_id)
         if any(event.to_state is _SegmentState.COPY_SEGMENT_FINISHED for event in history):
             return False
         begun_ms = [
@@ -207,5 +212,5 @@ class PartitionDeletionTask:
             for event in history
             if event.to_state is _SegmentState.COPY_SEGMENT_STARTED
         ]
-        age_ms = expiry_time_ms(self.clock) - max(begun_ms, default=0)
-        return age_ms < self.copy_abandoned_after_ms
+        age_ms = expiry_time_ms(self._clock) - max(begun_ms, default=0)
+        return age_ms < self._copy_abandoned_after_ms

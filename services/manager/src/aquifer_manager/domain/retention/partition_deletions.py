@@ -7,7 +7,6 @@ managers can safely work on the same deletion.
 import asyncio
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import structlog
@@ -25,17 +24,22 @@ logger = structlog.get_logger(__name__)
 _MARKS_AT_ONCE: Final = 8
 
 
-@dataclass(eq=False, repr=False)
 class PartitionDeletions:
     """Marks partitions for deletion, and schedules a task for each marked partition.
 
     `schedule` adds a task that is due now, unless it exists.
     """
 
-    metadata: RemoteLogMetadataManager
-    schedule: Callable[[TaskKey], None]
-    _: KW_ONLY
-    clock: Clock
+    def __init__(
+        self,
+        metadata: RemoteLogMetadataManager,
+        schedule: Callable[[TaskKey], None],
+        *,
+        clock: Clock,
+    ) -> None:
+        self._metadata = metadata
+        self._schedule = schedule
+        self._clock = clock
 
     async def begin(self, broker_id: int, partitions: Sequence[TopicIdPartition]) -> None:
         """Durably marks a broker's partitions for deletion. Idempotent.
@@ -66,7 +70,7 @@ class PartitionDeletions:
         Raises:
             RemoteStorageUnavailableError: metadata does not respond; the next poll finds the same.
         """
-        async with closing(self.metadata.list_partition_deletions()) as listing:
+        async with closing(self._metadata.list_partition_deletions()) as listing:
             tasks = [
                 TaskKey(deletion.topic_id_partition, TaskType.PARTITION_DELETION)
                 async for deletion in listing
@@ -74,7 +78,7 @@ class PartitionDeletions:
         # Every manager finds the same deletions. In the same order, they would repeat each other's requests.
         random.shuffle(tasks)
         for task in tasks:
-            self.schedule(task)
+            self._schedule(task)
         if tasks:
             logger.debug("partition_deletions_found", partitions=len(tasks))
 
@@ -82,10 +86,10 @@ class PartitionDeletions:
         step = RemotePartitionDeleteMetadata(
             topic_id_partition=tip,
             state=RemotePartitionDeleteState.DELETE_PARTITION_MARKED,
-            event_timestamp_ms=self.clock.now_ms(),
+            event_timestamp_ms=self._clock.now_ms(),
             broker_id=broker_id,
         )
         try:
-            await self.metadata.put_remote_partition_delete_metadata(step)
+            await self._metadata.put_remote_partition_delete_metadata(step)
         except InvalidStateTransitionError:
             logger.debug("partition_deletion_is_further", topic=tip.topic, partition=tip.partition)

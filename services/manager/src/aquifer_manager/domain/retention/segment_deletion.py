@@ -1,7 +1,6 @@
 """Deletes one remote segment: metadata first, then the objects, then metadata again (Kafka's RemoteLogManager)."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import KW_ONLY, dataclass
 
 import structlog
 from aquifer_core.capabilities.bulk_deletion import BulkDeletion, DeletionStep
@@ -24,17 +23,25 @@ from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 logger = structlog.get_logger(__name__)
 
 
-@dataclass(eq=False, repr=False)
 class SegmentDeletion:
     """Deletes segments. Idempotent at every step, so a deletion that failed is simply tried again."""
 
-    storage: RemoteStorageManager
-    metadata: RemoteLogMetadataManager
-    failures: DeletionFailures
-    _: KW_ONLY
-    clock: Clock
-    telemetry: Telemetry
-    require_store: Callable[[], Awaitable[None]] | None = None
+    def __init__(
+        self,
+        storage: RemoteStorageManager,
+        metadata: RemoteLogMetadataManager,
+        failures: DeletionFailures,
+        *,
+        clock: Clock,
+        telemetry: Telemetry,
+        require_store: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        self._storage = storage
+        self._metadata = metadata
+        self._failures = failures
+        self._clock = clock
+        self._telemetry = telemetry
+        self._require_store = require_store
 
     async def delete(
         self,
@@ -73,7 +80,7 @@ class SegmentDeletion:
 
     def last_failure_ms(self, segment: RemoteLogSegmentMetadata) -> int:
         """Wall-clock time of a segment's last failed deletion here, or 0; used to retry failures last."""
-        return self.failures.last_failure_ms(segment)
+        return self._failures.last_failure_ms(segment)
 
     async def mark(
         self,
@@ -90,24 +97,24 @@ class SegmentDeletion:
     async def delete_objects(self, segment: RemoteLogSegmentMetadata) -> None:
         """Deletes the objects of a marked segment."""
         topic = segment.topic_id_partition.topic
-        self.telemetry.count("delete.requests", 1, topic)
+        self._telemetry.count("delete.requests", 1, topic)
         try:
-            if self.require_store:
-                await self.require_store()
-            await self.storage.delete_log_segment_data(segment)
+            if self._require_store:
+                await self._require_store()
+            await self._storage.delete_log_segment_data(segment)
         except AquiferError as error:
-            self.telemetry.count("delete.errors", 1, topic)
-            self.failures.failed(segment, error)
+            self._telemetry.count("delete.errors", 1, topic)
+            self._failures.failed(segment, error)
             raise
 
     async def delete_remains(
         self, partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
         """Deletes a partition's objects that metadata does not list, as `PartitionErasure` describes."""
-        if isinstance(self.storage, PartitionErasure):
-            if self.require_store:
-                await self.require_store()
-            await self.storage.delete_remains(partition, superseded=superseded)
+        if isinstance(self._storage, PartitionErasure):
+            if self._require_store:
+                await self._require_store()
+            await self._storage.delete_remains(partition, superseded=superseded)
 
     async def finish(
         self,
@@ -161,18 +168,18 @@ class SegmentDeletion:
         step = DeletionStep(
             state=state,
             reason=reason,
-            event_timestamp_ms=self.clock.now_ms(),
+            event_timestamp_ms=self._clock.now_ms(),
             broker_id=leader.broker_id if leader else None,
             leader_epoch=leader.leader_epoch if leader else None,
         )
         ids = [segment.segment_id.id for segment in segments]
-        return isinstance(self.metadata, BulkDeletion) and await self.metadata.record_deletions(
+        return isinstance(self._metadata, BulkDeletion) and await self._metadata.record_deletions(
             segments[0].topic_id_partition, ids, step
         )
 
     def _note_deleted(self, segment: RemoteLogSegmentMetadata, reason: str) -> None:
         topic = segment.topic_id_partition.topic
-        self.telemetry.count("delete.bytes", segment.segment_size_bytes, topic)
+        self._telemetry.count("delete.bytes", segment.segment_size_bytes, topic)
         logger.info(
             "segment_deleted",
             **segment_log_fields(segment),
@@ -180,7 +187,7 @@ class SegmentDeletion:
             end_offset=segment.end_offset,
             reason=reason,
         )
-        self.failures.deleted(segment)
+        self._failures.deleted(segment)
 
     async def _move(
         self,
@@ -192,13 +199,13 @@ class SegmentDeletion:
     ) -> None:
         update = RemoteLogSegmentMetadataUpdate(
             segment_id=segment.segment_id,
-            event_timestamp_ms=self.clock.now_ms(),
+            event_timestamp_ms=self._clock.now_ms(),
             state=state,
             broker_id=broker_id,
             custom_metadata=segment.custom_metadata,
             reason=reason,
         )
-        await self.metadata.update_remote_log_segment_metadata(update, leader_epoch=leader_epoch)
+        await self._metadata.update_remote_log_segment_metadata(update, leader_epoch=leader_epoch)
 
 
 def log_failed_deletion(segment: RemoteLogSegmentMetadata, why: str, error: AquiferError) -> None:

@@ -5,7 +5,7 @@ After any failure the output is rolled back. That needs no knowledge of the outc
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import structlog
 from aquifer_core.capabilities.segment_replacement import Replacement, SegmentReplacement
@@ -22,18 +22,25 @@ from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 logger = structlog.get_logger(__name__)
 
 
-@dataclass(eq=False, repr=False)
 class Replacer:
     """Replaces remote segments of any partition. It keeps no state.
 
     `require_store` raises if storage uses the wrong store.
     """
 
-    metadata: SegmentReplacement
-    storage: RemoteStorageManager
-    deletion: SegmentDeletion
-    indexes: RemoteIndexes
-    require_store: Callable[[], Awaitable[None]] | None = None
+    def __init__(
+        self,
+        metadata: SegmentReplacement,
+        storage: RemoteStorageManager,
+        deletion: SegmentDeletion,
+        indexes: RemoteIndexes,
+        require_store: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        self._metadata = metadata
+        self._storage = storage
+        self._deletion = deletion
+        self._indexes = indexes
+        self._require_store = require_store
 
     async def replace(
         self, replacement: Replacement, data: LogSegmentData, *, keep_inputs_ms: int
@@ -43,19 +50,19 @@ class Replacer:
         Raises:
             AquiferError: Either the inputs or the output serve the offsets; a listing shows which.
         """
-        if self.require_store:
-            await self.require_store()
-        replacement = replacement.at(await self.metadata.begin_replacement(replacement))
+        if self._require_store:
+            await self._require_store()
+        replacement = replacement.at(await self._metadata.begin_replacement(replacement))
         output = replacement.output
         try:
-            result = await self.storage.copy_log_segment_data(output, data)
-            if (await self.storage.describe_segment(output)).metadata.rewrite != output.rewrite:
+            result = await self._storage.copy_log_segment_data(output, data)
+            if (await self._storage.describe_segment(output)).metadata.rewrite != output.rewrite:
                 raise PreconditionError(
                     "a storage service of an earlier release has stored the segment without its generation; upgrade it",
                     reason=ErrorReason.SCHEMA_MISMATCH,
                 )
             output = replace(output, custom_metadata=result.custom_metadata)
-            await self.metadata.commit_replacement(
+            await self._metadata.commit_replacement(
                 replace(replacement, output=output), keep_inputs_ms=keep_inputs_ms
             )
         except AquiferError:
@@ -63,7 +70,7 @@ class Replacer:
                 await self.roll_back(output)
             raise
         output = replace(output, state=RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
-        self.indexes.replaced(output, result.remote_log_index)
+        self._indexes.replaced(output, result.remote_log_index)
         logger.info(
             "segments_replaced",
             **segment_log_fields(output),
@@ -74,13 +81,17 @@ class Replacer:
         )
         return output
 
+    async def obstacle(self, partition: TopicIdPartition, *, compacts: bool) -> str:
+        """Returns why a partition's segments cannot be replaced now, or an empty string if they can."""
+        return await self._metadata.replacement_obstacle(partition, compacts=compacts)
+
     async def roll_back(self, output: RemoteLogSegmentMetadata) -> None:
         """Deletes an output unless it was committed."""
-        await self.deletion.roll_back(output)
+        await self._deletion.roll_back(output)
 
     async def delete_superseded(self, partition: TopicIdPartition) -> bool:
         """Deletes the stray copies of a compacted partition's segments. Returns False if something forbids compaction for now."""
-        if await self.metadata.replacement_obstacle(partition, compacts=True):
+        if await self.obstacle(partition, compacts=True):
             return False
-        await self.deletion.delete_remains(partition, superseded=True)
+        await self._deletion.delete_remains(partition, superseded=True)
         return True

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from aquifer_core.errors import (
@@ -44,22 +43,28 @@ FindKeptStart = Callable[[TopicIdPartition, int], Awaitable[int]]
 """Returns the offset from which the trash owes the records of a partition with this log start."""
 
 
-@dataclass(eq=False, repr=False)
 class RewriteTask:
     """Runs a partition's rewrites. It lists the segments only when something may be due, because most runs have nothing to do.
 
     If `may_merge` is False, the task only compacts. Without `find_kept_start`, there is no trash.
     """
 
-    parts: RewriteParts
-    logs: LeaderLogs
-    metadata: RemoteLogMetadataManager
-    _: KW_ONLY
-    overrides: RetentionOverrides
-    may_merge: bool
-    find_kept_start: FindKeptStart | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        parts: RewriteParts,
+        logs: LeaderLogs,
+        metadata: RemoteLogMetadataManager,
+        *,
+        overrides: RetentionOverrides,
+        may_merge: bool,
+        find_kept_start: FindKeptStart | None = None,
+    ) -> None:
+        self._parts = parts
+        self._logs = logs
+        self._metadata = metadata
+        self._overrides = overrides
+        self._may_merge = may_merge
+        self._find_kept_start = find_kept_start
         self._large_compaction = asyncio.Lock()
 
     async def run(self, key: TaskKey) -> TaskOutcome:
@@ -69,17 +74,17 @@ class RewriteTask:
             AquiferError: A rewrite failed, or compaction has been blocked for an hour. Nothing is lost.
         """
         tip = key.topic_id_partition
-        assignment = self.parts.registry.leader(tip)
+        assignment = self._parts.registry.leader(tip)
         if assignment is None:
             return TaskOutcome()
         if not self._may_be_due(assignment):
             return TaskOutcome(idle=_idle(assignment.work))
         attributes = {"leader_epoch": assignment.leader_epoch, "routine": True}
-        with self.parts.telemetry.span("rewrite check", tip, attributes):
+        with self._parts.telemetry.span("rewrite check", tip, attributes):
             try:
                 return await self._run(assignment)
             except Exception:
-                self.parts.telemetry.count("rewrite.errors", 1, tip.topic)
+                self._parts.telemetry.count("rewrite.errors", 1, tip.topic)
                 raise
 
     async def survey(self, assignment: Assignment) -> tuple[Backlog, str]:
@@ -90,21 +95,21 @@ class RewriteTask:
         """
         tip, config = assignment.topic_id_partition, assignment.config
         assert config.rewrite is not None
-        limits = Limits.of(config.rewrite, effective_retention(config, self.overrides))
-        log = await self.logs.describe(assignment)
-        async with closing(listed_segments(self.metadata, tip)) as listing:
+        limits = Limits.of(config.rewrite, effective_retention(config, self._overrides))
+        log = await self._logs.describe(assignment)
+        async with closing(listed_segments(self._metadata, tip)) as listing:
             listed = [segment async for segment in listing]
-        now_ms = expiry_time_ms(self.parts.clock)
+        now_ms = expiry_time_ms(self._parts.clock)
         kept = start = log.log_start_offset
-        if self.find_kept_start and listed and listed[0].start_offset < start:
-            kept = await self.find_kept_start(tip, start)
+        if self._find_kept_start and listed and listed[0].start_offset < start:
+            kept = await self._find_kept_start(tip, start)
         backlog = await asyncio.to_thread(
             plan_rewrites,
             listed,
             log,
             limits,
             now_ms,
-            may_merge=self.may_merge,
+            may_merge=self._may_merge,
             kept_start_offset=kept,
         )
         obstacle = await self._obstacle(backlog)
@@ -119,7 +124,7 @@ class RewriteTask:
             or work.copied_offset < 0
         ):
             return False
-        wait, now_ms = work.rewrite_wait, expiry_time_ms(self.parts.clock)
+        wait, now_ms = work.rewrite_wait, expiry_time_ms(self._parts.clock)
         return (
             wait is None
             or wait.config != assignment.config
@@ -129,12 +134,12 @@ class RewriteTask:
         )
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
-        work, now_ms = assignment.work, expiry_time_ms(self.parts.clock)
+        work, now_ms = assignment.work, expiry_time_ms(self._parts.clock)
         new_segments, copied_offset = work.new_segments, work.copied_offset or 0
         work.rewrite_wait = None
         backlog, obstacle = await self.survey(assignment)
         for output in backlog.abandoned:
-            await self.parts.replacer.roll_back(output)
+            await self._parts.replacer.roll_back(output)
         work.rewrite_blocked_ms = (work.rewrite_blocked_ms or now_ms) if obstacle else None
         if obstacle:
             _check_not_stuck(assignment, backlog, obstacle, now_ms)
@@ -161,11 +166,11 @@ class RewriteTask:
         tip = backlog.log.topic_id_partition
         return (
             not backlog.limits.has_erasure_deadline
-            or await self.parts.replacer.delete_superseded(tip)
+            or await self._parts.replacer.delete_superseded(tip)
         )
 
     async def _rewrite(self, backlog: Backlog) -> TaskOutcome:
-        run, stretches = RewriteRun(self.parts, backlog), backlog.compaction
+        run, stretches = RewriteRun(self._parts, backlog), backlog.compaction
         if stretches:
             turn: AbstractAsyncContextManager[None] = nullcontext()
             if stretches[-1].stop - first_dirty_offset(stretches) > _LARGE_COMPACTION_OFFSETS:
@@ -183,7 +188,7 @@ class RewriteTask:
             if backlog.foreign is None:
                 return ""
             return f"offset {backlog.foreign} is in a segment with records that an earlier leader lost; delete the records up to its end"
-        obstacle = await self.parts.replacer.metadata.replacement_obstacle(
+        obstacle = await self._parts.replacer.obstacle(
             backlog.log.topic_id_partition, compacts=bool(backlog.compaction)
         )
         if backlog.undeleted and not obstacle:

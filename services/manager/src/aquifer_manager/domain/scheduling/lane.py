@@ -5,7 +5,7 @@ import contextvars
 import heapq
 import math
 from collections.abc import Awaitable, Callable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import dataclass
 from itertools import count, islice
 from typing import Final, Protocol
 
@@ -69,7 +69,6 @@ class TaskGate(Protocol):
         ...
 
 
-@dataclass(eq=False, repr=False)
 class TaskLane:
     """A set of tasks that run repeatedly; never two runs of one task at a time.
 
@@ -82,16 +81,24 @@ class TaskLane:
     periodic runs wait, for up to five minutes.
     """
 
-    name: str
-    runner: TaskRunner
-    settings: LaneSettings
-    _: KW_ONLY
-    clock: Clock
-    gate: TaskGate | None = None
-    lent: Callable[[], int] = lambda: 0
-    gives_way: Callable[[TopicIdPartition], bool] = lambda _: False
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        name: str,
+        runner: TaskRunner,
+        settings: LaneSettings,
+        *,
+        clock: Clock,
+        gate: TaskGate | None = None,
+        lent: Callable[[], int] = lambda: 0,
+        gives_way: Callable[[TopicIdPartition], bool] = lambda _: False,
+    ) -> None:
+        self.name = name
+        self._runner = runner
+        self._settings = settings
+        self._clock = clock
+        self._gate = gate
+        self._lent = lent
+        self._gives_way = gives_way
         self._entries: dict[TaskKey, TaskEntry] = {}
         self._active: dict[TaskKey, TaskEntry] = {}
         self._idle: dict[TaskKey, TaskEntry] = {}  # in the order in which they became idle
@@ -120,7 +127,7 @@ class TaskLane:
             entry.removed = False
             entry.due_again = True
         elif entry is None:
-            entry = self._entries[key] = TaskEntry(key=key, active_s=self.clock.monotonic_s())
+            entry = self._entries[key] = TaskEntry(key=key, active_s=self._clock.monotonic_s())
             self._active[key] = entry
             self._of_partition.setdefault(key.topic_id_partition, set()).add(key)
             self._schedule(entry, 0.0)
@@ -141,7 +148,7 @@ class TaskLane:
             return
         if entry.running:
             entry.due_again = True
-        elif entry.idle or entry.due_s > self.clock.monotonic_s() or entry.ticket < 0:
+        elif entry.idle or entry.due_s > self._clock.monotonic_s() or entry.ticket < 0:
             self._end_idle(entry)
             self._schedule(entry, 0.0)
 
@@ -153,7 +160,7 @@ class TaskLane:
         if entry.running:
             entry.has_changed = True
         elif entry.idle and (change is None or entry.idle.is_ended_by(change)):
-            self._activate(entry, self.settings.interval_s * _SETTLING_SHARE)
+            self._activate(entry, self._settings.interval_s * _SETTLING_SHARE)
 
     def sweep(self) -> None:
         """Activates the tasks that have been idle longest, in case a change was missed. Call it once per interval."""
@@ -184,7 +191,7 @@ class TaskLane:
         entry = self._entries.get(key)
         if entry is None:
             return None
-        return entry.state(self.clock.monotonic_s())
+        return entry.state(self._clock.monotonic_s())
 
     def states(self) -> list[TaskState]:
         return [state for key in list(self._entries) if (state := self.state(key)) is not None]
@@ -194,7 +201,7 @@ class TaskLane:
 
     def health(self) -> TaskHealth:
         """Summarizes the tasks without visiting the idle ones. Other threads may call it."""
-        now_s, active = self.clock.monotonic_s(), list(self._active.values())
+        now_s, active = self._clock.monotonic_s(), list(self._active.values())
         return TaskHealth(
             failing=sum(entry.consecutive_failures > 0 for entry in active),
             without_success_ms=max(
@@ -204,7 +211,7 @@ class TaskLane:
 
     def due_within(self, horizon_s: float, max_tasks: int) -> list[TaskKey]:
         """A bounded list of the earliest tasks due within the given time."""
-        until_s = self.clock.monotonic_s() + horizon_s
+        until_s = self._clock.monotonic_s() + horizon_s
         due: list[tuple[float, int, TaskEntry]] = []
         while self._heap and self._heap[0][0] <= until_s and len(due) < max_tasks:
             _, ticket, entry = queued = heapq.heappop(self._heap)
@@ -218,7 +225,7 @@ class TaskLane:
         """Whether a slot is free and no task is waiting."""
         while self._heap and self._heap[0][2].ticket != self._heap[0][1]:
             heapq.heappop(self._heap)
-        is_due = bool(self._heap) and self._heap[0][0] <= self.clock.monotonic_s()
+        is_due = bool(self._heap) and self._heap[0][0] <= self._clock.monotonic_s()
         return self._is_slot_free() and not is_due
 
     def wake(self) -> None:
@@ -252,7 +259,7 @@ class TaskLane:
             if not self._is_slot_free():
                 await self._wake.wait()
                 continue
-            now_s = self.clock.monotonic_s()
+            now_s = self._clock.monotonic_s()
             while self._heap:
                 due_s, ticket, entry = self._heap[0]
                 if entry.ticket == ticket and due_s > now_s:
@@ -270,16 +277,16 @@ class TaskLane:
         return None
 
     def _is_paused(self, entry: TaskEntry) -> bool:
-        return self.gate is not None and self.gate.is_paused(entry.key.topic_id_partition)
+        return self._gate is not None and self._gate.is_paused(entry.key.topic_id_partition)
 
     def _is_postponed(self, entry: TaskEntry, now_s: float) -> bool:
         return (
-            self.gives_way(entry.key.topic_id_partition)
+            self._gives_way(entry.key.topic_id_partition)
             and entry.without_success_ms(now_s) < _MAX_POSTPONED_MS
         )
 
     def _is_slot_free(self) -> bool:
-        return self._running - self.lent() < self.settings.size
+        return self._running - self._lent() < self._settings.size
 
     async def _sleep(self, delay_s: float | None) -> None:
         """Waits for the next due time or until something changes."""
@@ -288,7 +295,7 @@ class TaskLane:
             return
         async with asyncio.TaskGroup() as group:
             waits = [
-                group.create_task(self.clock.sleep(delay_s)),
+                group.create_task(self._clock.sleep(delay_s)),
                 group.create_task(self._wake.wait()),
             ]
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
@@ -308,21 +315,21 @@ class TaskLane:
         entry.due_again = entry.has_changed = False
         entry.runs += 1
         try:
-            async with asyncio.timeout(self.settings.run_timeout_s) as deadline:
-                if self.gate is not None and not waiters:
-                    await self.gate.refresh_if_stale()
+            async with asyncio.timeout(self._settings.run_timeout_s) as deadline:
+                if self._gate is not None and not waiters:
+                    await self._gate.refresh_if_stale()
                     if self._is_paused(entry):
                         entry.runs -= 1
                         self._ended(entry, 0.0)
                         return
-                outcome = await self.runner(entry.key)
+                outcome = await self._runner(entry.key)
         except (KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:
             if errors.is_really_cancelled(error):
                 self._ended(entry, 0.0)
                 raise
-            limit_s = self.settings.run_timeout_s if deadline.expired() else None
+            limit_s = self._settings.run_timeout_s if deadline.expired() else None
             self._failed(entry, errors.explained(self.name, entry.key, error, limit_s), waiters)
         else:
             self._succeeded(entry, outcome, waiters)
@@ -338,7 +345,7 @@ class TaskLane:
             return
         if entry.consecutive_failures:
             logger.info("task_recovered", lane=self.name, failures=entry.consecutive_failures)
-        entry.succeeded(outcome, self.clock.monotonic_s())
+        entry.succeeded(outcome, self._clock.monotonic_s())
         if outcome.more_work:
             self._ended(entry, 0.0)
         else:
@@ -348,13 +355,13 @@ class TaskLane:
                 waiter.set_result(outcome)
 
     def _pause_s(self, outcome: TaskOutcome) -> float:
-        return self.settings.interval_s if outcome.retry_in_s is None else outcome.retry_in_s
+        return self._settings.interval_s if outcome.retry_in_s is None else outcome.retry_in_s
 
     def _failed(
         self, entry: TaskEntry, error: BaseException, waiters: list[asyncio.Future[TaskOutcome]]
     ) -> None:
         entry.failed(error)
-        delay_s = self.settings.backoff.delay_s(entry.consecutive_failures)
+        delay_s = self._settings.backoff.delay_s(entry.consecutive_failures)
         logger.warning(
             "task_failed",
             lane=self.name,
@@ -374,7 +381,7 @@ class TaskLane:
                 )
 
     def _ended(self, entry: TaskEntry, delay_s: float, idle: Idle | None = None) -> None:
-        entry.running, entry.ended_s = False, self.clock.monotonic_s()
+        entry.running, entry.ended_s = False, self._clock.monotonic_s()
         if entry.removed:
             self._drop(entry)
         elif entry.due_again or entry.waiters:
@@ -386,7 +393,7 @@ class TaskLane:
             self._idle[entry.key] = self._active.pop(entry.key)
             # An estimate for operators; the sweep does not use it.
             sweeps = math.ceil(len(self._idle) / self._swept_per_interval())
-            entry.due_s = entry.ended_s + sweeps * self.settings.interval_s
+            entry.due_s = entry.ended_s + sweeps * self._settings.interval_s
             self._set_timer(entry)
 
     def _swept_per_interval(self) -> int:
@@ -395,27 +402,27 @@ class TaskLane:
     def _set_timer(self, entry: TaskEntry) -> None:
         if entry.idle and entry.idle.until_ms is not None:
             swept_s = entry.due_s
-            self._schedule_paced(entry, (entry.idle.until_ms - expiry_time_ms(self.clock)) / 1000)
+            self._schedule_paced(entry, (entry.idle.until_ms - expiry_time_ms(self._clock)) / 1000)
             entry.due_s = min(entry.due_s, swept_s)
 
     def _activate(self, entry: TaskEntry, delay_s: float) -> None:
         self._end_idle(entry)
         if entry.ticket >= 0:
-            delay_s = min(delay_s, entry.due_s - self.clock.monotonic_s())
+            delay_s = min(delay_s, entry.due_s - self._clock.monotonic_s())
         self._schedule_paced(entry, delay_s)
 
     def _end_idle(self, entry: TaskEntry) -> None:
         if entry.idle:
-            entry.idle, entry.active_s = None, self.clock.monotonic_s()
+            entry.idle, entry.active_s = None, self._clock.monotonic_s()
             self._active[entry.key] = self._idle.pop(entry.key)
 
     def _schedule_paced(self, entry: TaskEntry, delay_s: float) -> None:
         """Schedules a run that is at least one interval after the last one."""
-        earliest_s = entry.ended_s + self.settings.interval_s - self.clock.monotonic_s()
+        earliest_s = entry.ended_s + self._settings.interval_s - self._clock.monotonic_s()
         self._schedule(entry, max(0.0, delay_s, earliest_s))
 
     def _schedule(self, entry: TaskEntry, delay_s: float) -> None:
-        entry.due_s = self.clock.monotonic_s() + delay_s
+        entry.due_s = self._clock.monotonic_s() + delay_s
         entry.ticket = next(self._tickets)
         heapq.heappush(self._heap, (entry.due_s, entry.ticket, entry))
         if len(self._heap) > 2 * len(self._entries) + _MAX_STALE_ENTRIES:

@@ -1,6 +1,6 @@
 """Scrub repairs: deletes proven orphans and copies missing segments again."""
 
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import dataclass, replace
 
 import structlog
 from aquifer_core.cluster_metadata.gaps import without
@@ -61,28 +61,36 @@ class _Sources:
     needs_roll: bool = False
 
 
-@dataclass(eq=False, repr=False)
 class ScrubRepair:
     """Repairs findings, rechecking the current state before each action."""
 
-    registry: Registry
-    logs: LeaderLogs
-    storage: RemoteStorageManager
-    metadata: RemoteLogMetadataManager
-    _: KW_ONLY
-    copies: SegmentCopy
-    deletion: SegmentDeletion
-    limits: CopyRateLimits
-    clock: Clock
-
-    def __post_init__(self) -> None:
-        self._replaced = ReplacedCopies(self.storage, self.metadata, self.clock)
+    def __init__(
+        self,
+        registry: Registry,
+        logs: LeaderLogs,
+        storage: RemoteStorageManager,
+        metadata: RemoteLogMetadataManager,
+        *,
+        copies: SegmentCopy,
+        deletion: SegmentDeletion,
+        limits: CopyRateLimits,
+        clock: Clock,
+    ) -> None:
+        self._registry = registry
+        self._logs = logs
+        self._storage = storage
+        self._metadata = metadata
+        self._copies = copies
+        self._deletion = deletion
+        self._limits = limits
+        self._clock = clock
+        self._replaced = ReplacedCopies(storage, metadata, clock)
 
     async def leader_log(self, tip: TopicIdPartition) -> LogDescription | None:
         """The leader's log; None when no leader is registered or it does not respond."""
         try:
-            assignment = self.registry.leader(tip)
-            return None if assignment is None else await self.logs.describe(assignment)
+            assignment = self._registry.leader(tip)
+            return None if assignment is None else await self._logs.describe(assignment)
         except AquiferError as error:
             logger.info("leader_not_asked", topic=tip.topic, partition=tip.partition, error=error)
             return None
@@ -95,7 +103,7 @@ class ScrubRepair:
         if not coverage.left(None, 0):
             return replace(finding, remedy=Remedy.REMOVE, detail="other copies hold its records")
         tip = segment.topic_id_partition
-        assignment = self.registry.leader(tip)
+        assignment = self._registry.leader(tip)
         if assignment is None or await self.leader_log(tip) is None:
             return replace(
                 finding, detail="its leader is unreachable or not registered with this manager"
@@ -115,7 +123,7 @@ class ScrubRepair:
             AquiferError: the store did not delete them.
         """
         segment = finding.segment
-        await self.storage.delete_log_segment_data(segment)
+        await self._storage.delete_log_segment_data(segment)
         self._log("orphan_removed", segment, finding.reason)
         return replace(finding, healed=True)
 
@@ -128,14 +136,14 @@ class ScrubRepair:
         """
         segment = finding.segment
         tip = segment.topic_id_partition
-        assignment = self.registry.leader(tip)
+        assignment = self._registry.leader(tip)
         if assignment is None or not await self._is_still_missing(segment):
             return replace(finding, remedy=Remedy.NONE, detail="it is no longer missing")
         if finding.remedy is Remedy.COPY_AGAIN and not await self._copy_again(
             assignment, segment, parts=False
         ):
             return replace(finding, remedy=Remedy.NONE, detail="its leader no longer has it")
-        await self.deletion.delete(
+        await self._deletion.delete(
             segment,
             reason=_REASON,
             broker_id=assignment.broker_id,
@@ -150,7 +158,7 @@ class ScrubRepair:
             AquiferError: a step failed, or the leader was not asked; nothing is given up then.
         """
         segment = finding.segment
-        if (assignment := self.registry.leader(segment.topic_id_partition)) is None:
+        if (assignment := self._registry.leader(segment.topic_id_partition)) is None:
             raise NotLeaderError(
                 "its leader, which may still have it, is not registered with this manager"
             )
@@ -159,7 +167,7 @@ class ScrubRepair:
         except AquiferError:
             # A diskless log learns only from the attempt that its WAL files are gone.
             is_copied = await self._copy_again(assignment, segment, parts=True)
-        await self.deletion.delete(
+        await self._deletion.delete(
             segment,
             reason=_LOST,
             broker_id=assignment.broker_id,
@@ -176,8 +184,8 @@ class ScrubRepair:
         self, assignment: Assignment, segment: RemoteLogSegmentMetadata, *, parts: bool
     ) -> bool:
         """Copies a lost segment's records again, and returns whether that restored all. An incomplete copy is made only with `parts`."""
-        tip, broker = assignment.topic_id_partition, self.logs.broker(assignment)
-        await self.logs.prepare(assignment)
+        tip, broker = assignment.topic_id_partition, self._logs.broker(assignment)
+        await self._logs.prepare(assignment)
         sources = await self._sources(assignment, segment)
         if sources.needs_roll:
             await broker.roll_segment(tip, assignment.leader_epoch)
@@ -191,11 +199,11 @@ class ScrubRepair:
             self._log("missing_segment_copied_again", segment, f"from {original.segment_id.id}")
         for local in sources.local:
             key = TaskKey(tip, TaskType.SCRUB)
-            await self.limits.wait(key, assignment.broker_id, local.size_bytes)
+            await self._limits.wait(key, assignment.broker_id, local.size_bytes)
             copy = copy_metadata(
-                sources.log, local, broker_id=assignment.broker_id, now_ms=self.clock.now_ms()
+                sources.log, local, broker_id=assignment.broker_id, now_ms=self._clock.now_ms()
             )
-            await self.copies.copy(assignment, broker, copy)
+            await self._copies.copy(assignment, broker, copy)
             self._log("missing_segment_copied_again", segment, str(copy.segment_id.id))
         return sources.is_whole
 
@@ -232,7 +240,7 @@ class ScrubRepair:
         """The leader's log, with all rolled segments up to the end of a remote one."""
         rolled: list[RolledSegment] = []
         while True:
-            log = await self.logs.describe(
+            log = await self._logs.describe(
                 assignment,
                 segments_from_offset=rolled[-1].end_offset + 1 if rolled else segment.start_offset,
                 max_segments=_LOCAL_SEGMENTS_AT_ONCE,
@@ -246,14 +254,14 @@ class ScrubRepair:
         if not await self._is_finished(segment):
             return False
         try:
-            await self.storage.describe_segment(segment)
+            await self._storage.describe_segment(segment)
         except RemoteResourceNotFoundError:
             return True
         return False
 
     async def _is_finished(self, segment: RemoteLogSegmentMetadata) -> bool:
         tip, start_offset = segment.topic_id_partition, segment.start_offset
-        async with closing(listed_segments(self.metadata, tip, start_offset)) as listed:
+        async with closing(listed_segments(self._metadata, tip, start_offset)) as listed:
             async for other in listed:
                 if other.segment_id == segment.segment_id:
                     return other.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED

@@ -24,20 +24,22 @@ from aquifer_manager.domain.rewrite.successors import is_replaced, seen_in_store
 _FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
-@dataclass(eq=False, repr=False)
 class ReplacedCopies:
     """Finds and restores the segments that a lost one replaced. Methods raise `AquiferError` if metadata or the store fails."""
 
-    storage: RemoteStorageManager
-    metadata: RemoteLogMetadataManager
-    clock: Clock
+    def __init__(
+        self, storage: RemoteStorageManager, metadata: RemoteLogMetadataManager, clock: Clock
+    ) -> None:
+        self._storage = storage
+        self._metadata = metadata
+        self._clock = clock
 
     async def of(self, lost: RemoteLogSegmentMetadata) -> list[RemoteLogSegmentMetadata]:
         """Returns the replaced segments within a lost one's offsets that are intact and cannot bring back an erased key."""
         if not lost.generation:
             return []
         async with closing(
-            listed_segments(self.metadata, lost.topic_id_partition, lost.start_offset)
+            listed_segments(self._metadata, lost.topic_id_partition, lost.start_offset)
         ) as listing:
             listed = [segment async for segment in listing]
         inputs = await self._seen(
@@ -72,12 +74,12 @@ class ReplacedCopies:
             segment_id=RemoteLogSegmentId.generate(segment.topic_id_partition),
             state=RemoteLogSegmentState.COPY_SEGMENT_STARTED,
             broker_id=assignment.broker_id,
-            event_timestamp_ms=self.clock.now_ms(),
+            event_timestamp_ms=self._clock.now_ms(),
             custom_metadata=None,
         )
-        index = partial(optional_index, self.storage, segment)
+        index = partial(optional_index, self._storage, segment)
         data = LogSegmentData(
-            log_segment=_StoredLog(self.storage, segment),
+            log_segment=_StoredLog(self._storage, segment),
             offset_index=await index(IndexType.OFFSET) or b"",
             time_index=await index(IndexType.TIMESTAMP) or b"",
             leader_epochs=await index(IndexType.LEADER_EPOCH) or b"",
@@ -85,23 +87,25 @@ class ReplacedCopies:
             producer_snapshot=await index(IndexType.PRODUCER_SNAPSHOT),
         )
         epoch = assignment.leader_epoch
-        await self.metadata.add_remote_log_segment_metadata(copy, leader_epoch=epoch)
-        result = await self.storage.copy_log_segment_data(copy, data)
+        await self._metadata.add_remote_log_segment_metadata(copy, leader_epoch=epoch)
+        result = await self._storage.copy_log_segment_data(copy, data)
         update = RemoteLogSegmentMetadataUpdate(
             segment_id=copy.segment_id,
-            event_timestamp_ms=self.clock.now_ms(),
+            event_timestamp_ms=self._clock.now_ms(),
             state=_FINISHED,
             broker_id=assignment.broker_id,
             custom_metadata=result.custom_metadata,
             reason=f"scrub: copy of {segment.segment_id.id}",
         )
-        await self.metadata.update_remote_log_segment_metadata(update, leader_epoch=epoch)
+        await self._metadata.update_remote_log_segment_metadata(update, leader_epoch=epoch)
 
     async def _seen(
         self, segments: Sequence[RemoteLogSegmentMetadata]
     ) -> list[RemoteLogSegmentMetadata]:
         return [
-            stored for segment in segments if (stored := await seen_in_store(self.storage, segment))
+            stored
+            for segment in segments
+            if (stored := await seen_in_store(self._storage, segment))
         ]
 
 

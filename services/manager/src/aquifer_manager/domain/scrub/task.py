@@ -1,7 +1,7 @@
 """Compares a partition's metadata with the stored objects and their checksums."""
 
 from collections.abc import Sequence
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 import structlog
@@ -49,7 +49,6 @@ class _Checked:
     to_offset: int | None = None
 
 
-@dataclass(eq=False, repr=False)
 class ScrubTask:
     """Reports missing, extra and corrupt segments, and repairs them on request.
 
@@ -59,13 +58,22 @@ class ScrubTask:
     Stored segments younger than `grace_ms` are not yet called extra.
     """
 
-    storage: RemoteStorageManager
-    metadata: RemoteLogMetadataManager
-    healing: ScrubRepair
-    _: KW_ONLY
-    clock: Clock
-    telemetry: Telemetry
-    grace_ms: int = 600_000
+    def __init__(
+        self,
+        storage: RemoteStorageManager,
+        metadata: RemoteLogMetadataManager,
+        healing: ScrubRepair,
+        *,
+        clock: Clock,
+        telemetry: Telemetry,
+        grace_ms: int = 600_000,
+    ) -> None:
+        self._storage = storage
+        self._metadata = metadata
+        self._healing = healing
+        self._clock = clock
+        self._telemetry = telemetry
+        self._grace_ms = grace_ms
 
     async def run(
         self,
@@ -89,14 +97,14 @@ class ScrubTask:
             AquiferError: metadata or storage did not respond; nothing is concluded from that.
         """
         tip = key.topic_id_partition
-        with self.telemetry.span("scrub", tip, {"deep": int(deep), "heal": int(heal)}):
+        with self._telemetry.span("scrub", tip, {"deep": int(deep), "heal": int(heal)}):
             unlisted, all_listed = await self._unlisted(tip)
             checked = await self._checked(tip, deep=deep)
             suspects, coverages = await self._rechecked(tip, unlisted, checked)
-            log = await self.healing.leader_log(tip)
+            log = await self._healing.leader_log(tip)
             actions = await self._extra(unlisted, coverages, log, gaps)
             actions += [
-                await self.healing.advise(finding, coverages.of(finding.segment.segment_id.id))
+                await self._healing.advise(finding, coverages.of(finding.segment.segment_id.id))
                 for finding in suspects
             ]
             actions = [await self._noted_if_readable(action) for action in actions]
@@ -109,9 +117,9 @@ class ScrubTask:
 
     async def _unlisted(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
         """Stored segments past the grace period that metadata does not list, and whether the list is complete."""
-        oldest_ms = expiry_time_ms(self.clock) - self.grace_ms
+        oldest_ms = expiry_time_ms(self._clock) - self._grace_ms
         segments: list[RemoteLogSegmentMetadata] = []
-        async with closing(unlisted_segments(self.storage, self.metadata, tip)) as unlisted:
+        async with closing(unlisted_segments(self._storage, self._metadata, tip)) as unlisted:
             async for segment in unlisted:
                 if segment.event_timestamp_ms > oldest_ms:
                     continue
@@ -123,7 +131,7 @@ class ScrubTask:
     async def _checked(self, tip: TopicIdPartition, *, deep: bool) -> _Checked:
         findings: list[TaskAction] = []
         last = await self._last_start_offset(tip)
-        async with closing(segment_pages(self.metadata, tip)) as pages:
+        async with closing(segment_pages(self._metadata, tip)) as pages:
             async for page in pages:
                 for segment in page:
                     if segment.start_offset > last:
@@ -139,7 +147,7 @@ class ScrubTask:
     async def _last_start_offset(self, tip: TopicIdPartition) -> int:
         """Returns the start offset of the last listed segment. The scan ends there, since copying may outpace it."""
         last = -1
-        async with closing(listed_segments(self.metadata, tip)) as listing:
+        async with closing(listed_segments(self._metadata, tip)) as listing:
             async for segment in listing:
                 last = segment.start_offset
         return last
@@ -153,7 +161,7 @@ class ScrubTask:
         still: set[KafkaUuid] = set()
         if not suspects and not unlisted:
             return [], coverages
-        async with closing(listed_segments(self.metadata, tip)) as listing:
+        async with closing(listed_segments(self._metadata, tip)) as listing:
             async for segment in listing:
                 if segment.segment_id.id in suspects:
                     if segment.state is _FINISHED:
@@ -173,7 +181,7 @@ class ScrubTask:
         for segment in unlisted:
             coverage = coverages.of(segment.segment_id.id)
             reason = await classify_extra(
-                self.metadata, segment, coverage, log, any_listed=coverages.any_noted
+                self._metadata, segment, coverage, log, any_listed=coverages.any_noted
             )
             if reason is ExtraReason.NOT_IN_METADATA and any(
                 gap.start <= segment.end_offset and segment.start_offset < gap.stop for gap in gaps
@@ -187,15 +195,15 @@ class ScrubTask:
                     )
                 )
         # Skip segments deleted since the listing.
-        return [finding for finding in findings if await is_stored(self.storage, finding.segment)]
+        return [finding for finding in findings if await is_stored(self._storage, finding.segment)]
 
     async def _check(self, segment: RemoteLogSegmentMetadata, *, deep: bool) -> TaskAction | None:
         try:
             # Check that the objects exist before verifying.
-            await self.storage.describe_segment(segment)
+            await self._storage.describe_segment(segment)
             if not deep:
                 return None
-            async with closing(self.storage.verify_segment(segment)) as progress:
+            async with closing(self._storage.verify_segment(segment)) as progress:
                 async for step in progress:
                     if step.findings:
                         reason = f"CHECKSUM_MISMATCH {step.findings[0].part}"
@@ -216,7 +224,7 @@ class ScrubTask:
         segment = finding.segment
         try:
             async with closing(
-                self.storage.fetch_records(segment, segment.start_offset, 1)
+                self._storage.fetch_records(segment, segment.start_offset, 1)
             ) as pieces:
                 await anext(pieces, None)
         except (RemoteResourceNotFoundError, CorruptDataError):
@@ -229,15 +237,15 @@ class ScrubTask:
         may_discard = discard_lost and finding.action is not ActionKind.EXTRA
         try:
             if discard_lost and await self._is_bare_manifest(finding):
-                return await self.healing.remove(replace(finding, remedy=Remedy.REMOVE))
+                return await self._healing.remove(replace(finding, remedy=Remedy.REMOVE))
             if finding.remedy is Remedy.NONE and not may_discard:
                 return finding
             if may_discard and finding.remedy is not Remedy.REMOVE:
                 if await self._check(finding.segment, deep=True) is None:
                     return _without_remedy(finding, "it is intact now")
-                return await self.healing.replace_or_discard(finding)
+                return await self._healing.replace_or_discard(finding)
             is_missing = finding.action is ActionKind.MISSING
-            return await (self.healing.heal_missing if is_missing else self._remove)(finding)
+            return await (self._healing.heal_missing if is_missing else self._remove)(finding)
         except AquiferError as error:
             segment_id = str(finding.segment.segment_id.id)
             logger.warning("finding_not_healed", segment_id=segment_id, error=str(error))
@@ -248,7 +256,7 @@ class ScrubTask:
         if finding.reason != ExtraReason.MAY_BE_THE_ONLY_COPY:
             return False
         try:
-            await self.storage.describe_segment(finding.segment)
+            await self._storage.describe_segment(finding.segment)
         except RemoteResourceNotFoundError as error:
             return error.metadata.get("part") == "log"
         return False
@@ -258,7 +266,7 @@ class ScrubTask:
         segment = finding.segment
         tip = segment.topic_id_partition
         coverage, any_listed = Coverage(segment), False
-        async with closing(listed_segments(self.metadata, tip)) as listing:
+        async with closing(listed_segments(self._metadata, tip)) as listing:
             async for other in listing:
                 if other.segment_id == segment.segment_id:
                     return _without_remedy(finding, "it is now in metadata")
@@ -270,11 +278,11 @@ class ScrubTask:
                 elif await self._check(other, deep=False) is None:
                     any_listed = True
                     coverage.note(other)
-        log = await self.healing.leader_log(tip)
-        reason = await classify_extra(self.metadata, segment, coverage, log, any_listed=any_listed)
+        log = await self._healing.leader_log(tip)
+        reason = await classify_extra(self._metadata, segment, coverage, log, any_listed=any_listed)
         if reason is None or not reason.proven:
             return _without_remedy(finding, "it is no longer a proven orphan")
-        return await self.healing.remove(finding)
+        return await self._healing.remove(finding)
 
 
 def _without_remedy(finding: TaskAction, detail: str) -> TaskAction:

@@ -4,7 +4,6 @@ import asyncio
 import mmap
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import KW_ONLY, dataclass
 from typing import Final, TypeAlias
 
 from aquifer_core.errors import InvalidConfigurationError
@@ -53,7 +52,6 @@ class PartBuffer:
         return taken
 
 
-@dataclass(eq=False, repr=False)
 class PartBudget:
     """Allocates buffers within a byte budget, in FIFO order.
 
@@ -61,15 +59,20 @@ class PartBudget:
     pages. Spare buffers count towards the budget.
     """
 
-    capacity_bytes: int
-    reservable_bytes: int = 0
-    holdable_bytes: int = 0
-    _: KW_ONLY
-    spare_s: float = _SPARE_S
-
-    def __post_init__(self) -> None:
-        self._total = WeightedSemaphore(self.capacity_bytes)
-        self._held = WeightedSemaphore(self.holdable_bytes)
+    def __init__(
+        self,
+        capacity_bytes: int,
+        reservable_bytes: int = 0,
+        holdable_bytes: int = 0,
+        *,
+        spare_s: float = _SPARE_S,
+    ) -> None:
+        self._capacity_bytes = capacity_bytes
+        self._reservable_bytes = reservable_bytes
+        self._holdable_bytes = holdable_bytes
+        self._spare_s = spare_s
+        self._total = WeightedSemaphore(capacity_bytes)
+        self._held = WeightedSemaphore(holdable_bytes)
         self._spare: list[_Memory] = []
         self._spare_ends: asyncio.TimerHandle | None = None
 
@@ -84,9 +87,9 @@ class PartBudget:
         Raises:
             InvalidConfigurationError: the budget is smaller than that.
         """
-        if size_bytes > self.capacity_bytes:
+        if size_bytes > self._capacity_bytes:
             raise InvalidConfigurationError(
-                f"a part of {size_bytes} bytes does not fit into the upload budget of {self.capacity_bytes}"
+                f"a part of {size_bytes} bytes does not fit into the upload budget of {self._capacity_bytes}"
             )
         await self._total.acquire(size_bytes)
         try:
@@ -113,7 +116,7 @@ class PartBudget:
         The total is capped at `holdable_bytes`, for the reason given in `try_reserve`. A larger request is
         charged that amount and runs alone.
         """
-        weight = min(size_bytes, self.holdable_bytes)
+        weight = min(size_bytes, self._holdable_bytes)
         try:
             async with self._held.hold(weight), self._total.hold(weight, LOW_PRIORITY):
                 self._fit_spare()
@@ -126,21 +129,21 @@ class PartBudget:
 
         The total is capped at `reservable_bytes`: a holder may wait for a buffer, so the remainder must fit one.
         """
-        if size_bytes > self.reservable_bytes or not self._total.try_acquire(size_bytes):
+        if size_bytes > self._reservable_bytes or not self._total.try_acquire(size_bytes):
             return False
-        self.reservable_bytes -= size_bytes
+        self._reservable_bytes -= size_bytes
         self._fit_spare()
         return True
 
     def give_back(self, size_bytes: int) -> None:
         """Release a reservation made by `try_reserve`."""
-        self.reservable_bytes += size_bytes
+        self._reservable_bytes += size_bytes
         self._total.release(size_bytes)
 
     def _note_idle(self) -> None:
         if not self.used_bytes and self._spare_ends is None:
             loop = asyncio.get_running_loop()
-            self._spare_ends = loop.call_later(self.spare_s, self._drop_spare)
+            self._spare_ends = loop.call_later(self._spare_s, self._drop_spare)
 
     def _memory(self, size_bytes: int) -> _Memory:
         for number, spare in enumerate(self._spare):
@@ -152,7 +155,7 @@ class PartBudget:
         return _allocate(size_bytes)
 
     def _fit_spare(self) -> None:
-        while self._spare and self.used_bytes + self.spare_bytes > self.capacity_bytes:
+        while self._spare and self.used_bytes + self.spare_bytes > self._capacity_bytes:
             del self._spare[0]
 
     def _drop_spare(self) -> None:

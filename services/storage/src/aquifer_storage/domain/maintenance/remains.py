@@ -6,7 +6,6 @@ A topic's id proves nothing, because an operator can create a topic with the id 
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from aquifer_core.concurrency.fan_out import in_order
@@ -28,37 +27,43 @@ from aquifer_storage.domain.trash.purge import TrashPurge
 _AT_ONCE: Final = 16
 
 
-@dataclass(eq=False, repr=False)
 class Remains:
     """Finds a partition's segments by listing its folder."""
 
-    objects: ObjectStore
-    keys: ObjectKeys
-    storage: RemoteStorage
-    purge: TrashPurge
-    ask: AskDisposal
-    _: KW_ONLY
-    sweeper: LeftoverSweeper
-
-    def __post_init__(self) -> None:
-        self._clusters = StoredClusters(self.objects, self.keys.prefix)
+    def __init__(
+        self,
+        objects: ObjectStore,
+        keys: ObjectKeys,
+        storage: RemoteStorage,
+        purge: TrashPurge,
+        ask: AskDisposal,
+        *,
+        sweeper: LeftoverSweeper,
+    ) -> None:
+        self._objects = objects
+        self._keys = keys
+        self._storage = storage
+        self._purge = purge
+        self._ask = ask
+        self._sweeper = sweeper
+        self._clusters = StoredClusters(objects, keys.prefix)
 
     async def delete(self, partition: TopicIdPartition) -> None:
         """Deletes this cluster's segments that are not in the trash, if metadata confirms that the topic is deleted for good.
 
         The partitions of a topic that has disabled tiering are deleted too, and may have new segments by now.
         """
-        await self.storage.require_identity()
+        await self._storage.require_identity()
         # That deletion spares the objects of other programs, and data that a restored topic uses.
-        deletions = in_order(self._unwanted(partition), self.storage.delete_segment, _AT_ONCE)
+        deletions = in_order(self._unwanted(partition), self._storage.delete_segment, _AT_ONCE)
         async with aclosing(deletions) as results:
             async for _ in results:
                 pass
 
     async def delete_superseded(self, partition: TopicIdPartition) -> None:
         """Deletes a live partition's data that has no manifest and whose offsets are in other segments. It may hold erased values."""
-        await self.storage.require_identity()
-        await self.sweeper.sweep_partition(partition, self.purge.repair_pins)
+        await self._storage.require_identity()
+        await self._sweeper.sweep_partition(partition, self._purge.repair_pins)
 
     async def _unwanted(
         self, partition: TopicIdPartition
@@ -67,12 +72,12 @@ class Remains:
         disposal, has_others = None, False
         nameless: list[RemoteLogSegmentMetadata] = []
         async for found in self._outside_trash(partition):
-            segment = _stand_in(self.keys, found)
-            disposal = disposal or await self.ask(segment.segment_id)
+            segment = _stand_in(self._keys, found)
+            disposal = disposal or await self._ask(segment.segment_id)
             if not disposal.is_topic_erased:
                 return
             try:
-                manifest = decode_manifest(await self.objects.get(found.manifest), found.manifest)
+                manifest = decode_manifest(await self._objects.get(found.manifest), found.manifest)
             except RemoteResourceNotFoundError:
                 manifest = None
             except (CorruptSegmentError, PreconditionError):
@@ -94,11 +99,11 @@ class Remains:
                 yield segment
 
     async def _outside_trash(self, partition: TopicIdPartition) -> AsyncIterator[SegmentKeys]:
-        folder, previous = self.keys.folder_of(partition), None
-        in_trash = TrashCursor(TrashEntries(self.objects, self.keys), folder)
-        async for listed in self.objects.list_objects(self.keys.prefix + folder):
-            if (base := self.keys.base_of(listed.key)) and base != previous:
-                await self.purge.repair_pins()
+        folder, previous = self._keys.folder_of(partition), None
+        in_trash = TrashCursor(TrashEntries(self._objects, self._keys), folder)
+        async for listed in self._objects.list_objects(self._keys.prefix + folder):
+            if (base := self._keys.base_of(listed.key)) and base != previous:
+                await self._purge.repair_pins()
                 previous, found = base, keys_of_base(base)
                 if not await in_trash.has(found):
                     yield found

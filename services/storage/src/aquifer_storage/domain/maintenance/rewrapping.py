@@ -49,14 +49,20 @@ async def with_active_key(
     return with_envelope(data, Envelope(cipher=envelope.cipher, key=wrapped)), wrapped.key_id
 
 
-@dataclass(eq=False, repr=False)
 class Rewrapper:
     """Moves manifests to the active key."""
 
-    objects: ObjectStore
-    keys: ObjectKeys
-    manifests: ManifestStore
-    transforms: SegmentTransforms
+    def __init__(
+        self,
+        objects: ObjectStore,
+        keys: ObjectKeys,
+        manifests: ManifestStore,
+        transforms: SegmentTransforms,
+    ) -> None:
+        self._objects = objects
+        self._keys = keys
+        self._manifests = manifests
+        self._transforms = transforms
 
     async def rewrap(self, metadata: RemoteLogSegmentMetadata) -> Rewrapped:
         """Wrap a segment's data key with the active key. Idempotent.
@@ -77,18 +83,18 @@ class Rewrapper:
     async def _attempt(self, metadata: RemoteLogSegmentMetadata) -> Rewrapped | None:
         """Rewrap the current manifest; None if it was replaced or deleted concurrently."""
         try:
-            data, stored = await self.manifests.read_encoded(self.keys.of(metadata))
+            data, stored = await self._manifests.read_encoded(self._keys.of(metadata))
         except RemoteResourceNotFoundError as error:
             raise segment_not_found(metadata) from error
         envelope = stored.manifest.encryption
         if envelope is None:
             return Rewrapped()
-        ring = self.transforms.ring_for(metadata.segment_id.id, envelope)
+        ring = self._transforms.ring_for(metadata.segment_id.id, envelope)
         previous = envelope.key.key_id
         if await ring.active_key_id() == previous:
             return Rewrapped(previous_key_id=previous, key_id=previous)
-        renewed, key_id = await with_active_key(data, stored.manifest, self.transforms)
-        if not await self.manifests.replace(metadata, renewed, found=data):
+        renewed, key_id = await with_active_key(data, stored.manifest, self._transforms)
+        if not await self._manifests.replace(metadata, renewed, found=data):
             return None
         await self._withdraw_if_deleted(metadata, stored.keys)
         logger.info(
@@ -107,6 +113,6 @@ class Rewrapper:
         A deletion removes the manifest, indexes, log, and then the manifest again. So either it
         removes this manifest too, or the log is already deleted.
         """
-        if await self.objects.size_bytes(keys.log) is None:
-            await self.objects.delete([keys.manifest])
+        if await self._objects.size_bytes(keys.log) is None:
+            await self._objects.delete([keys.manifest])
             raise segment_not_found(metadata)

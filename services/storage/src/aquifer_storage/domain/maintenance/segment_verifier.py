@@ -3,7 +3,6 @@
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
-from dataclasses import KW_ONLY, dataclass
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import (
@@ -29,26 +28,34 @@ INDEXES_PART = "indexes"
 MANIFEST_PART = "manifest"
 
 
-@dataclass(eq=False, repr=False)
 class SegmentVerifier:
     """Verifies one segment, bypassing all caches, and reports corruption as findings.
 
     Raises only if the store is unavailable, or the segment or its key is missing.
     """
 
-    objects: ObjectStore
-    keys: ObjectKeys
-    manifests: ManifestStore
-    opened: OpenedSegments
-    options: StorageOptions
-    _: KW_ONLY
-    threads: CpuThreads
+    def __init__(
+        self,
+        objects: ObjectStore,
+        keys: ObjectKeys,
+        manifests: ManifestStore,
+        opened: OpenedSegments,
+        options: StorageOptions,
+        *,
+        threads: CpuThreads,
+    ) -> None:
+        self._objects = objects
+        self._keys = keys
+        self._manifests = manifests
+        self._opened = opened
+        self._options = options
+        self._threads = threads
 
     async def verify(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
         """Yield progress and findings; see `RemoteStorageManager.verify_segment`."""
-        keys = self.keys.of(metadata)
+        keys = self._keys.of(metadata)
         try:
-            stored = await self.manifests.read(keys)
+            stored = await self._manifests.read(keys)
         except RemoteResourceNotFoundError as error:
             raise segment_not_found(metadata) from error
         except CorruptDataError as error:
@@ -60,7 +67,7 @@ class SegmentVerifier:
             )
             return
         manifest = stored.manifest
-        transform = (await self.opened.open(manifest)).transform
+        transform = (await self._opened.open(manifest)).transform
         total = stored.stored_segment().stored_bytes
         findings = list(_manifest_findings(metadata, manifest))
         bundle, bundle_findings = await self._read_bundle(stored, transform)
@@ -84,7 +91,7 @@ class SegmentVerifier:
             return b"", []
         if bundle is None:
             try:
-                bundle = await self.objects.get(stored.keys.indexes)
+                bundle = await self._objects.get(stored.keys.indexes)
             except RemoteResourceNotFoundError:
                 return b"", [_finding(INDEXES_PART, f"{stored.keys.indexes} is not in the store")]
         findings = []
@@ -97,7 +104,7 @@ class SegmentVerifier:
         for part, location in manifest.parts.items():
             data = bundle[location.position : location.position + location.size_bytes]
             try:
-                data = await self.threads.run(opened_part, transform, part, location, data)
+                data = await self._threads.run(opened_part, transform, part, location, data)
                 if part is BundlePart.REMOTE_LOG_INDEX:
                     parse_table(manifest.data_metadata, data)
             except CorruptDataError as error:
@@ -108,8 +115,8 @@ class SegmentVerifier:
         self, segment: ReadableSegment, manifest: Manifest
     ) -> AsyncGenerator[tuple[int, tuple[VerifyFinding, ...]], None]:
         """Read the log in requests of several chunks; yield bytes read and findings."""
-        key = self.keys.of(segment.metadata).log
-        found_bytes = await self.objects.size_bytes(key)
+        key = self._keys.of(segment.metadata).log
+        found_bytes = await self._objects.size_bytes(key)
         if found_bytes is None:
             yield 0, (_finding(LOG_PART, f"{key} is not in the store"),)
             return
@@ -124,12 +131,12 @@ class SegmentVerifier:
             entries = [segment.table.entries[number] for number in numbers]
             lengths = [entry.data_id.stored_length_bytes for entry in entries]
             async with aclosing(
-                self.objects.read(key, entries[0].data_id.position, lengths)
+                self._objects.read(key, entries[0].data_id.position, lengths)
             ) as pieces:
                 following = iter(numbers)
                 async for data in pieces:
                     read_bytes += len(data)
-                    finding = await self.threads.run(
+                    finding = await self._threads.run(
                         self._check, segment, next(following), data, digest
                     )
                     findings += [finding] if finding is not None else []
@@ -161,7 +168,7 @@ class SegmentVerifier:
         for number, entry in enumerate(segment.table.entries):
             group.append(number)
             size_bytes += entry.data_id.stored_length_bytes
-            if size_bytes >= self.options.read_size_bytes:
+            if size_bytes >= self._options.read_size_bytes:
                 yield group
                 group, size_bytes = [], 0
         if group:

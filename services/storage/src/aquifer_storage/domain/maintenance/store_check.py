@@ -3,7 +3,7 @@
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
-from dataclasses import KW_ONLY, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 from uuid import uuid4
@@ -110,36 +110,43 @@ class Check:
     keeps: Surcharge | None = None
 
 
-@dataclass(eq=False, repr=False)
 class StoreCheck:
     """Runs checks sequentially and deletes what they wrote."""
 
-    objects: ObjectStore
-    tested: TestedStore
-    checks: Sequence[Check]
-    _: KW_ONLY
-    clock: Clock
-    key_prefix: str = ""
-    deadline_s: float = _DEADLINE_S
-    largest_body_bytes: int = _LARGEST_BODY_BYTES
-    is_self_hosted: bool = False
-
-    def __post_init__(self) -> None:
-        self._prefix = self.key_prefix + FOLDER
+    def __init__(
+        self,
+        objects: ObjectStore,
+        tested: TestedStore,
+        checks: Sequence[Check],
+        *,
+        clock: Clock,
+        key_prefix: str = "",
+        deadline_s: float = _DEADLINE_S,
+        largest_body_bytes: int = _LARGEST_BODY_BYTES,
+        is_self_hosted: bool = False,
+    ) -> None:
+        self._objects = objects
+        self._tested = tested
+        self._checks = checks
+        self._clock = clock
+        self._deadline_s = deadline_s
+        self._largest_body_bytes = largest_body_bytes
+        self._is_self_hosted = is_self_hosted
+        self._prefix = key_prefix + FOLDER
 
     async def run(self, names: Collection[str] = ()) -> AsyncGenerator[CheckResult, None]:
         """Runs the named checks, or all. A failing store is a result, not an error. Safe to run concurrently with anything."""
-        run = f"{self._prefix}{self.clock.now_ms()}-{uuid4().hex}/"
-        checks = [check for check in self.checks if not names or check.name in names]
+        run = f"{self._prefix}{self._clock.now_ms()}-{uuid4().hex}/"
+        checks = [check for check in self._checks if not names or check.name in names]
         total = len(checks) + 2
         context = CheckContext(
-            self.objects,
-            self.tested,
-            self.clock,
+            self._objects,
+            self._tested,
+            self._clock,
             self._prefix,
             run,
-            self.largest_body_bytes,
-            self.is_self_hosted,
+            self._largest_body_bytes,
+            self._is_self_hosted,
         )
         reached = await self._check(Check(name="reachable", run=_reachable), context, 1, total)
         yield reached
@@ -159,8 +166,8 @@ class StoreCheck:
     async def _check(
         self, check: Check, context: CheckContext, number: int, total: int
     ) -> CheckResult:
-        deadline_s = check.deadlines * self.deadline_s
-        began_s = self.clock.monotonic_s()
+        deadline_s = check.deadlines * self._deadline_s
+        began_s = self._clock.monotonic_s()
         outcome, is_unverified = Outcome.OK, False
         try:
             async with asyncio.timeout(deadline_s):
@@ -181,7 +188,7 @@ class StoreCheck:
             name=check.name,
             outcome=outcome,
             message=message,
-            duration_ms=int((self.clock.monotonic_s() - began_s) * 1000),
+            duration_ms=int((self._clock.monotonic_s() - began_s) * 1000),
             number=number,
             total=total,
             is_unverified=is_unverified,

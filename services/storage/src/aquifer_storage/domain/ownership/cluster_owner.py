@@ -5,7 +5,7 @@ An idle cluster only reads the record. It is written when the cluster starts or 
 
 import asyncio
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -31,7 +31,6 @@ _VACANT: Final = "vacant"
 """The holder of a running cluster whose storage process has shut down."""
 
 
-@dataclass(eq=False, repr=False)
 class ClusterOwner:
     """Keeps the owner record of the cluster that metadata describes.
 
@@ -39,14 +38,20 @@ class ClusterOwner:
         fenced: cause and remedy, if this database does not own its cluster.
     """
 
-    records: OwnerRecords
-    metadata: MetadataView
-    clock: Clock
-    _: KW_ONLY
-    interval_s: float
-    clusters: StoredClusters
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        records: OwnerRecords,
+        metadata: MetadataView,
+        clock: Clock,
+        *,
+        interval_s: float,
+        clusters: StoredClusters,
+    ) -> None:
+        self._records = records
+        self._metadata = metadata
+        self._clock = clock
+        self._interval_s = interval_s
+        self._clusters = clusters
         self._id = str(KafkaUuid.random())
         self._lock = asyncio.Lock()
         self._has_result = False
@@ -65,7 +70,7 @@ class ClusterOwner:
         """
         if not self._has_result:
             await self.refresh()
-        elif self._state is not None and self.clock.monotonic_s() > self._trusted_until_s:
+        elif self._state is not None and self._clock.monotonic_s() > self._trusted_until_s:
             # A process that was frozen or cut off may have missed a recovery.
             await self._read(self._state)
         if self.fenced is not None:
@@ -74,11 +79,11 @@ class ClusterOwner:
     async def refresh(self) -> None:
         """Compares the record with metadata, and records whether the cluster is running."""
         async with self._lock:
-            state = await self.metadata.owner()
+            state = await self._metadata.owner()
             if state is not None and state.is_new:
-                stored = await self.clusters.ids()
+                stored = await self._clusters.ids()
                 is_used = bool(stored) and state.cluster_id not in stored
-                await self.metadata.admit(state.cluster_id, store_is_used=is_used)
+                await self._metadata.admit(state.cluster_id, store_is_used=is_used)
                 state = replace(state, is_new=False, running=state.running and not is_used)
             if state != self._state:
                 self._topics.clear()
@@ -95,7 +100,7 @@ class ClusterOwner:
         if cached := self._topics.get(topic_id):
             return cached
         try:
-            state = await self.metadata.owner(topic_id)
+            state = await self._metadata.owner(topic_id)
         except AquiferError as error:
             logger.warning("segment_owner_unknown", topic_id=str(topic_id), error=error.message)
             return None
@@ -112,7 +117,7 @@ class ClusterOwner:
         successor = ""
         with suppress(AquiferError, TimeoutError):
             async with asyncio.timeout(_CLOSE_STEP_S):
-                state = await self.metadata.owner()
+                state = await self._metadata.owner()
             if state is not None and state.running and state.cluster_id == self._held:
                 successor = _VACANT
         with suppress(AquiferError, TimeoutError):
@@ -120,15 +125,15 @@ class ClusterOwner:
                 await self._release(self._held, successor)
 
     async def _read(self, state: OwnerState) -> StoredRecord | None:
-        started_s = self.clock.monotonic_s()
+        started_s = self._clock.monotonic_s()
         stored: StoredRecord | None = None
         try:
-            stored = await self.records.read(state.cluster_id)
+            stored = await self._records.read(state.cluster_id)
             if stored is not None and self._may_claim(state, stored.record):
-                await self.records.write(
+                await self._records.write(
                     state.cluster_id, OwnerRecord(version=state.version), stored
                 )
-                stored = await self.records.read(state.cluster_id)
+                stored = await self._records.read(state.cluster_id)
             fenced = None if stored is None else _refusal(state, stored.record)
         except CorruptSegmentError as error:
             fenced = error.message
@@ -136,7 +141,7 @@ class ClusterOwner:
             if fenced and not self.fenced:
                 logger.error("cluster_not_owned", error=fenced)
             self.fenced = fenced
-            self._trusted_until_s = started_s + TRUSTED_INTERVALS * self.interval_s
+            self._trusted_until_s = started_s + TRUSTED_INTERVALS * self._interval_s
         return stored
 
     def _may_claim(self, state: OwnerState, record: OwnerRecord) -> bool:
@@ -150,7 +155,7 @@ class ClusterOwner:
     async def _hold(self, state: OwnerState, stored: StoredRecord | None) -> None:
         if stored is not None and stored.record.challenged:
             # The brokers may have stopped, and the challenge been made, since `state` was read.
-            again = await self.metadata.owner()
+            again = await self._metadata.owner()
             if again is None or not again.running or again.cluster_id != state.cluster_id:
                 return
             logger.warning("recovery_refused", cause="this cluster is running")
@@ -159,18 +164,18 @@ class ClusterOwner:
         record = OwnerRecord(
             version=state.version if stored is None else stored.record.version,
             holder=self._id,
-            interval_ms=round(self.interval_s * 1000),
+            interval_ms=round(self._interval_s * 1000),
         )
         self._held = state.cluster_id
-        await self.records.write(state.cluster_id, record, stored)
+        await self._records.write(state.cluster_id, record, stored)
 
     async def _release(self, cluster_id: str, successor: str = "") -> None:
         """Records that the cluster has stopped. Only the holder may, since a copy of the database has no brokers even while the original runs."""
         with suppress(CorruptSegmentError):
-            stored = await self.records.read(cluster_id)
+            stored = await self._records.read(cluster_id)
             if stored is not None and stored.record.holder == self._id:
                 stopped = replace(stored.record, holder=successor)
-                if not await self.records.write(cluster_id, stopped, stored):
+                if not await self._records.write(cluster_id, stopped, stored):
                     return
         self._held = None
 

@@ -5,7 +5,7 @@ The proof is an unanswered challenge, timed by this process alone, so no clocks 
 
 import asyncio
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import RESTORE_VERSION_GAP
@@ -18,15 +18,21 @@ from aquifer_storage.domain.ownership.records import OwnerRecord, OwnerRecords
 _POLL_S: Final = 0.25
 
 
-@dataclass(eq=False, repr=False)
 class Takeover:
     """Hands a cluster to a restored database. A read-only service cannot harm the cluster, so it neither asks nor claims."""
 
-    records: OwnerRecords
-    clock: Clock
-    _: KW_ONLY
-    owner: ClusterOwner | None = None
-    read_only: bool = False
+    def __init__(
+        self,
+        records: OwnerRecords,
+        clock: Clock,
+        *,
+        owner: ClusterOwner | None = None,
+        read_only: bool = False,
+    ) -> None:
+        self._records = records
+        self._clock = clock
+        self._owner = owner
+        self.read_only = read_only
 
     async def await_stopped(self, cluster_id: str) -> int:
         """Returns the version in the record, or 0, once the cluster is known not to be running.
@@ -39,8 +45,8 @@ class Takeover:
         await self._refresh_owner()
         silent_at_s: float | None = None
         while True:
-            asked_s = self.clock.monotonic_s()
-            stored = await self.records.read(cluster_id)
+            asked_s = self._clock.monotonic_s()
+            stored = await self._records.read(cluster_id)
             if stored is None:
                 return 0
             record = stored.record
@@ -48,13 +54,13 @@ class Takeover:
                 return record.version
             if silent_at_s is None:
                 challenge = replace(record, challenged=True)
-                if record.challenged or await self.records.write(cluster_id, challenge, stored):
+                if record.challenged or await self._records.write(cluster_id, challenge, stored):
                     wait_s = (TRUSTED_INTERVALS + 1) * record.interval_ms / 1000
-                    silent_at_s = self.clock.monotonic_s() + wait_s
+                    silent_at_s = self._clock.monotonic_s() + wait_s
             elif not record.challenged:
                 raise _refused(f"cluster {cluster_id} is running on this bucket")
             elif asked_s >= silent_at_s:
-                await self.records.write(cluster_id, OwnerRecord(version=record.version), stored)
+                await self._records.write(cluster_id, OwnerRecord(version=record.version), stored)
             await asyncio.sleep(_POLL_S)
 
     async def claim(self, cluster_id: str, version: int) -> None:
@@ -65,21 +71,21 @@ class Takeover:
         """
         if self.read_only:
             return
-        stored = await self.records.read(cluster_id)
+        stored = await self._records.read(cluster_id)
         is_free = stored is None or (
             not stored.record.holder and version - stored.record.version >= RESTORE_VERSION_GAP
         )
         if not (
-            is_free and await self.records.write(cluster_id, OwnerRecord(version=version), stored)
+            is_free and await self._records.write(cluster_id, OwnerRecord(version=version), stored)
         ):
             raise _refused(f"cluster {cluster_id} was started or recovered during this rebuild")
         await self._refresh_owner()
 
     async def _refresh_owner(self) -> None:
         """Refreshes this process's view, since it may be the holder. After a failure, its next periodic check does so."""
-        if self.owner is not None:
+        if self._owner is not None:
             with suppress(AquiferError):
-                await self.owner.refresh()
+                await self._owner.refresh()
 
 
 def _refused(cause: str) -> PreconditionError:

@@ -1,7 +1,6 @@
 """Reads segments: ranges of positions, whole record batches, indexes."""
 
 from collections.abc import AsyncGenerator
-from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from aquifer_core.errors import (
@@ -35,16 +34,23 @@ def check_position_range(start_position: int, end_position: int | None) -> None:
         )
 
 
-@dataclass(eq=False, repr=False)
 class SegmentReader:
     """Implements the read methods of `RemoteStorageManager`."""
 
-    parts: IndexParts
-    opened: OpenedSegments
-    tables: ChunkTables
-    chunks: ChunkReader
-    _: KW_ONLY
-    threads: CpuThreads
+    def __init__(
+        self,
+        parts: IndexParts,
+        opened: OpenedSegments,
+        tables: ChunkTables,
+        chunks: ChunkReader,
+        *,
+        threads: CpuThreads,
+    ) -> None:
+        self._parts = parts
+        self._opened = opened
+        self._tables = tables
+        self._chunks = chunks
+        self._threads = threads
 
     async def fetch_log_segment(
         self,
@@ -56,7 +62,7 @@ class SegmentReader:
     ) -> AsyncGenerator[memoryview, None]:
         """Yield the log's bytes of a range of positions, chunk by chunk."""
         check_position_range(start_position, end_position)
-        segment = await self.tables.get(metadata)
+        segment = await self._tables.get(metadata)
         size_bytes = segment.table.data_size_bytes
         if start_position == size_bytes:
             return
@@ -69,7 +75,7 @@ class SegmentReader:
         end = size_bytes if end_position is None else min(end_position + 1, size_bytes)
         numbers = segment.table.chunks_between(start_position, end - 1)
         wanted_end, is_bounded = end, end_position is not None and not may_continue
-        if not is_bounded and (end_position is None or self.chunks.is_far):
+        if not is_bounded and (end_position is None or self._chunks.is_far):
             # Apache Kafka names no end. Its index may point one batch early, and it reads one fetch from there.
             skipped = min(segment.end_position(numbers[0]), start_position + _FETCH_BYTES)
             wanted_end = skipped + min(_FETCH_BYTES, 4 * segment.size_bytes(numbers[0]))
@@ -77,7 +83,7 @@ class SegmentReader:
         likely_bytes = min(_FETCH_BYTES, end - start_position) if may_continue else 0
         for number in numbers:
             base = segment.table.start_position(number)
-            async with self.chunks.open(
+            async with self._chunks.open(
                 segment, number, wanted_end, is_bounded=is_bounded, likely_bytes=likely_bytes
             ) as chunk:
                 yield memoryview(chunk.data)[max(start_position - base, 0) : end - base]
@@ -100,7 +106,7 @@ class SegmentReader:
                 f"which holds {metadata.start_offset} to {metadata.end_offset}",
                 metadata={"offset": str(fetch_offset)},
             )
-        segment = await self.tables.get(metadata)
+        segment = await self._tables.get(metadata)
         table = segment.table
         number = table.find_by_offset(fetch_offset)
         left_bytes = max_bytes
@@ -109,7 +115,7 @@ class SegmentReader:
             if fetch_offset > table.entries[number].first_offset:
                 # The offset may be anywhere in the chunk, and a second round trip costs more than a chunk.
                 wanted_end += segment.size_bytes(number)
-            async with self.chunks.open(
+            async with self._chunks.open(
                 segment, number, wanted_end, next_segment=next_segment
             ) as chunk:
                 start, end = chunk.batches.choose(
@@ -127,14 +133,14 @@ class SegmentReader:
     async def fetch_seek_index(self, metadata: RemoteLogSegmentMetadata) -> bytes:
         """Return the offset index with the first offsets of the chunks."""
         data = await self.fetch_index(metadata, IndexType.OFFSET)
-        table = (await self.tables.get(metadata)).table
-        return await self.threads.run(with_chunk_starts, data, metadata.start_offset, table)
+        table = (await self._tables.get(metadata)).table
+        return await self._threads.run(with_chunk_starts, data, metadata.start_offset, table)
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
         """Return a whole index, checked against the manifest."""
         if index_type is IndexType.OFFSET:  # Kafka goes on to read the other indexes and the log
-            self.tables.prefetch(metadata)
-        opened = await self.opened.get(metadata)
+            self._tables.prefetch(metadata)
+        opened = await self._opened.get(metadata)
         part = PART_OF_INDEX[index_type]
         location = opened.manifest.parts.get(part)
         if location is None:
@@ -143,9 +149,9 @@ class SegmentReader:
                 reason=ErrorReason.INDEX_NOT_FOUND,
                 metadata={"segmentId": str(metadata.segment_id.id), "indexType": index_type.name},
             )
-        data = await self.parts.get(metadata, opened.manifest, location)
+        data = await self._parts.get(metadata, opened.manifest, location)
         try:
-            return await self.threads.run(opened_part, opened.transform, part, location, data)
+            return await self._threads.run(opened_part, opened.transform, part, location, data)
         except CorruptSegmentError:
-            self.parts.forget(metadata)  # a retry must reach the store
+            self._parts.forget(metadata)  # a retry must reach the store
             raise

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
 from itertools import pairwise
 
 import structlog
@@ -16,7 +15,6 @@ from aquifer_storage.domain.read.readable_segment import ReadableSegment
 logger = structlog.get_logger(__name__)
 
 
-@dataclass(eq=False, repr=False)
 class StoredChunks:
     """Reads chunks, and caches verified ones on disk.
 
@@ -24,10 +22,17 @@ class StoredChunks:
     a corrupt entry is dropped and read again.
     """
 
-    objects: ObjectStore
-    keys: ObjectKeys
-    threads: CpuThreads
-    disk_cache: HeldChunks | None
+    def __init__(
+        self,
+        objects: ObjectStore,
+        keys: ObjectKeys,
+        threads: CpuThreads,
+        disk_cache: HeldChunks | None,
+    ) -> None:
+        self._objects = objects
+        self._keys = keys
+        self._threads = threads
+        self._disk_cache = disk_cache
 
     async def read(
         self, segment: ReadableSegment, numbers: Sequence[int]
@@ -58,7 +63,7 @@ class StoredChunks:
         Raises:
             CorruptSegmentError: a chunk is corrupt; also what `read` raises.
         """
-        if self.disk_cache is None:
+        if self._disk_cache is None:
             return 0
         chosen: list[int] = []
         for number in numbers:
@@ -73,17 +78,17 @@ class StoredChunks:
         return len(chosen)
 
     async def _from_disk(self, segment: ReadableSegment, number: int) -> bytes | None:
-        if self.disk_cache is None:
+        if self._disk_cache is None:
             return None
         key = segment.key(number)
-        data = await self.disk_cache.get(key)
+        data = await self._disk_cache.get(key)
         if data is None:
             return None
         try:
             return await self._verified(segment, number, data)
         except CorruptSegmentError as error:
             logger.warning("held_chunk_is_damaged", error=error.message, **error.metadata)
-            await self.disk_cache.drop(key)
+            await self._disk_cache.drop(key)
             return None
 
     async def _from_store(
@@ -91,8 +96,8 @@ class StoredChunks:
     ) -> AsyncGenerator[tuple[int, bytes | CorruptSegmentError], None]:
         data_ids = [segment.table.entries[number].data_id for number in numbers]
         lengths = [data_id.stored_length_bytes for data_id in data_ids]
-        key = self.keys.of(segment.metadata).log
-        async with aclosing(self.objects.read(key, data_ids[0].position, lengths)) as pieces:
+        key = self._keys.of(segment.metadata).log
+        async with aclosing(self._objects.read(key, data_ids[0].position, lengths)) as pieces:
             waiting = iter(numbers)
             async for data in pieces:
                 number = next(waiting)
@@ -102,14 +107,14 @@ class StoredChunks:
                     logger.error("chunk_is_damaged", error=error.message, **error.metadata)
                     yield number, error
                 else:
-                    if self.disk_cache is not None:
-                        self.disk_cache.put(segment.key(number), data)
+                    if self._disk_cache is not None:
+                        self._disk_cache.put(segment.key(number), data)
                     yield number, chunk
 
     async def _verified(self, segment: ReadableSegment, number: int, data: bytes) -> bytes:
         if not segment.is_transformed(number):
             return segment.verified_chunk(number, data)
-        return await self.threads.run(segment.verified_chunk, number, data)
+        return await self._threads.run(segment.verified_chunk, number, data)
 
 
 def _runs(numbers: Sequence[int]) -> Iterator[Sequence[int]]:

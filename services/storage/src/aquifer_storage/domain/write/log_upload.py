@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import KW_ONLY, dataclass
 from types import TracebackType
 from typing import Final, Self
 
@@ -24,7 +23,6 @@ class ConcurrentCopyError(ConcurrentUpdateError):
     """Another copy of the same segment has written the object."""
 
 
-@dataclass(eq=False, repr=False)
 class LogUpload:
     """Uploads one object from a sequential stream.
 
@@ -32,7 +30,7 @@ class LogUpload:
     upload. `is_visible` then indicates whether the object may exist, and `is_confirmed` whether the store
     confirmed its bytes.
 
-    Attributes:
+    Args:
         max_size_bytes: upper bound of the object's size.
         budget: memory budget shared by all uploads.
         speed: decides how many parts are in flight, unless the options fix that.
@@ -41,20 +39,28 @@ class LogUpload:
             that it did not.
     """
 
-    objects: ObjectStore
-    key: str
-    max_size_bytes: int
-    budget: PartBudget
-    options: StorageOptions
-    _: KW_ONLY
-    speed: StoreSpeed
-    replaces: bool = True
-    is_copied: Callable[[], Awaitable[bool]] | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        objects: ObjectStore,
+        key: str,
+        max_size_bytes: int,
+        budget: PartBudget,
+        options: StorageOptions,
+        *,
+        speed: StoreSpeed,
+        replaces: bool = True,
+        is_copied: Callable[[], Awaitable[bool]] | None = None,
+    ) -> None:
+        self._objects = objects
+        self._key = key
+        self._budget = budget
+        self._options = options
+        self._speed = speed
+        self._replaces = replaces
+        self._is_copied = is_copied
         self._end = b""
-        self.is_single = self.max_size_bytes <= self.options.single_put_max_bytes
-        self._buffer_bytes = self.max_size_bytes if self.is_single else self.options.part_size_bytes
+        self.is_single = max_size_bytes <= options.single_put_max_bytes
+        self._buffer_bytes = max_size_bytes if self.is_single else options.part_size_bytes
         self._buffer: PartBuffer | None = None
         self._upload: ObjectUpload | None = None
         self._parts = 0
@@ -80,7 +86,7 @@ class LogUpload:
             raise _most_informative(group) from group
         finally:
             if self._buffer is not None:
-                self.budget.release(self._buffer)
+                self._budget.release(self._buffer)
                 self._buffer = None
 
     async def make_room(self) -> None:
@@ -91,7 +97,7 @@ class LogUpload:
         if self._buffer is not None and self._buffer.is_full:
             await self._send_part()
         if self._buffer is None:
-            self._buffer = await self.budget.acquire(self._buffer_bytes)
+            self._buffer = await self._budget.acquire(self._buffer_bytes)
 
     async def append(self, pieces: list[Buffer]) -> None:
         """Append bytes, consuming the list; waits like `make_room`."""
@@ -123,7 +129,7 @@ class LogUpload:
         self.is_visible = True
         if not await self._make_visible(sha256) and not await self._accepts_existing():
             self.is_visible = False
-            raise ConcurrentCopyError(f"another copy has written {self.key}")
+            raise ConcurrentCopyError(f"another copy has written {self._key}")
 
     async def abort(self) -> None:
         """Discard the parts. Call it after leaving the context."""
@@ -138,7 +144,7 @@ class LogUpload:
         if self._upload is not None:
             return await self._upload.complete()
         data = self._buffer.data if self._buffer else b""
-        written = await self.objects.create(self.key, data, sha256=sha256)
+        written = await self._objects.create(self._key, data, sha256=sha256)
         self.is_confirmed = written is Written.CONFIRMED
         return bool(written)
 
@@ -150,24 +156,24 @@ class LogUpload:
         the store confirmed each part. A single-request object is unconfirmed, so it is compared, or rewritten
         where that is safe.
         """
-        if self.is_copied is not None and await self.is_copied():
+        if self._is_copied is not None and await self._is_copied():
             return False
-        if await self.objects.size_bytes(self.key) != self.stored_bytes:
+        if await self._objects.size_bytes(self._key) != self.stored_bytes:
             return False
         if self._upload is not None or self._buffer is None:
             position = self.stored_bytes - len(self._end)
-            return await self.objects.get(self.key, position, len(self._end)) == self._end
-        if not self.replaces:
-            return await is_stored(self.objects, self.key, self._buffer.data)
-        written = await self.objects.put(self.key, self._buffer.data)
+            return await self._objects.get(self._key, position, len(self._end)) == self._end
+        if not self._replaces:
+            return await is_stored(self._objects, self._key, self._buffer.data)
+        written = await self._objects.put(self._key, self._buffer.data)
         self.is_confirmed = written is Written.CONFIRMED
         return True
 
     async def _send_part(self) -> None:
         """Begin to send the full buffer, when a slot is free."""
         if self._upload is None:
-            self._upload = await self.objects.start_upload(self.key, self._buffer_bytes)
-        self._slots.resize(self.options.parallel_parts or self.speed.parallel_parts())
+            self._upload = await self._objects.start_upload(self._key, self._buffer_bytes)
+        self._slots.resize(self._options.parallel_parts or self._speed.parallel_parts())
         await self._slots.acquire()
         buffer, self._buffer = self._buffer, None
         if buffer is not None:
@@ -177,7 +183,7 @@ class LogUpload:
             part.add_done_callback(lambda _: self._sent(buffer))
 
     def _sent(self, buffer: PartBuffer) -> None:
-        self.budget.release(buffer)
+        self._budget.release(buffer)
         self._slots.release()
 
 

@@ -7,7 +7,6 @@ restored from a backup needs it. An index bundle is never overwritten, because r
 
 import asyncio
 from contextlib import AbstractAsyncContextManager
-from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
 import structlog
@@ -55,7 +54,6 @@ _OTHER_COPY_POLLS = 10
 _OTHER_COPY_PAUSE_S = 0.3
 
 
-@dataclass(eq=False, repr=False)
 class SegmentWriter:
     """Copies and deletes segments.
 
@@ -63,25 +61,37 @@ class SegmentWriter:
     nothing counts as copied.
     """
 
-    objects: ObjectStore
-    keys: ObjectKeys
-    manifests: ManifestStore
-    transforms: SegmentTransforms
-    options: StorageOptions
-    _: KW_ONLY
-    threads: CpuThreads
-    writer_version: str
-    claims: UploadClaims | None
-    speed: StoreSpeed
-    owner: ClusterOwner | None = None
-    trash: TrashIntake | None = None
-    deleting: ObjectStore | None = None
-
-    def __post_init__(self) -> None:
-        self._deleter = SegmentDeleter(self.deleting or self.objects, self.claims)
-        self._rewrapper = Rewrapper(self.objects, self.keys, self.manifests, self.transforms)
+    def __init__(
+        self,
+        objects: ObjectStore,
+        keys: ObjectKeys,
+        manifests: ManifestStore,
+        transforms: SegmentTransforms,
+        options: StorageOptions,
+        *,
+        threads: CpuThreads,
+        writer_version: str,
+        claims: UploadClaims | None,
+        speed: StoreSpeed,
+        owner: ClusterOwner | None = None,
+        trash: TrashIntake | None = None,
+        deleting: ObjectStore | None = None,
+    ) -> None:
+        self._objects = objects
+        self._keys = keys
+        self._manifests = manifests
+        self._transforms = transforms
+        self._options = options
+        self._threads = threads
+        self._writer_version = writer_version
+        self._claims = claims
+        self._speed = speed
+        self._owner = owner
+        self._trash = trash
+        self._deleter = SegmentDeleter(deleting or objects, claims)
+        self._rewrapper = Rewrapper(objects, keys, manifests, transforms)
         self.budget = PartBudget(
-            self.options.upload_budget_bytes, self.options.ahead_bytes, self.options.held_bytes
+            options.upload_budget_bytes, options.ahead_bytes, options.held_bytes
         )
         self._locks: KeyedLocks[RemoteLogSegmentId] = KeyedLocks()
         self._cleanups = TaskOwner()
@@ -93,9 +103,9 @@ class SegmentWriter:
 
         After the log is uploaded, the chunk's share is reused to encrypt and join the index bundle.
         """
-        topic = self.options.of_topic(metadata.topic_id_partition.topic)
+        topic = self._options.of_topic(metadata.topic_id_partition.topic)
         chunk_bytes = min(metadata.segment_size_bytes, topic.chunk_size_bytes)
-        bundle_bytes = small_bytes if self.transforms.key_ring is None else 2 * small_bytes
+        bundle_bytes = small_bytes if self._transforms.key_ring is None else 2 * small_bytes
         return self.budget.hold(small_bytes + max(chunk_bytes, bundle_bytes))
 
     async def copy(
@@ -113,7 +123,7 @@ class SegmentWriter:
         check_indexes(metadata, data)
         async with self._locks.hold(metadata.segment_id):
             needs_lookup = not self._may_skip_lookup(metadata)
-            copied = await self.manifests.find(metadata) if needs_lookup else None
+            copied = await self._manifests.find(metadata) if needs_lookup else None
             if copied is None:
                 return await self._copy(metadata, data, owner)
             async for _ in data.log_segment.chunks():
@@ -128,10 +138,10 @@ class SegmentWriter:
 
     async def delete(self, metadata: RemoteLogSegmentMetadata) -> bool:
         """Move a segment to the trash, or else erase it; see `SegmentDeleter.delete`."""
-        keys = self.keys.of(metadata)
+        keys = self._keys.of(metadata)
         async with self._locks.hold(metadata.segment_id):
-            self.manifests.forget(metadata)
-            intake = await self.trash.keep(metadata) if self.trash else Intake.UNWANTED
+            self._manifests.forget(metadata)
+            intake = await self._trash.keep(metadata) if self._trash else Intake.UNWANTED
             is_kept = intake is Intake.KEPT
             was_ours = is_kept or await self._deleter.delete(
                 keys, is_whole=intake is Intake.UNWANTED_AND_WHOLE
@@ -150,37 +160,37 @@ class SegmentWriter:
 
         A repeated copy then uploads needlessly, so the log must be small, and copies must be byte-identical.
         """
-        largest_bytes = min(_SKIP_LOOKUP_MAX_BYTES, self.options.single_put_max_bytes)
-        return metadata.segment_size_bytes <= largest_bytes and self.transforms.is_identity(
+        largest_bytes = min(_SKIP_LOOKUP_MAX_BYTES, self._options.single_put_max_bytes)
+        return metadata.segment_size_bytes <= largest_bytes and self._transforms.is_identity(
             metadata.topic_id_partition.topic
         )
 
     async def _copy(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData, owner: SegmentOwner | None
     ) -> CopyResult:
-        keys = self.keys.of(metadata)
-        topic = self.options.of_topic(metadata.topic_id_partition.topic)
-        transform = await self.transforms.begin(metadata)
+        keys = self._keys.of(metadata)
+        topic = self._options.of_topic(metadata.topic_id_partition.topic)
+        transform = await self._transforms.begin(metadata)
         skipped_lookup = self._may_skip_lookup(metadata)
         max_chunks = metadata.segment_size_bytes // topic.chunk_size_bytes + 1
         max_bytes = metadata.segment_size_bytes + max_chunks * transform.overhead_bytes
         pipeline = LogPipeline(
-            metadata, transform, topic.chunk_size_bytes, self.threads, self.budget
+            metadata, transform, topic.chunk_size_bytes, self._threads, self.budget
         )
         upload = LogUpload(
-            self.objects,
+            self._objects,
             keys.log,
             max_bytes,
             self.budget,
-            self.options,
-            speed=self.speed,
+            self._options,
+            speed=self._speed,
             replaces=transform.is_identity,
             is_copied=partial(self._is_copied, metadata) if skipped_lookup else None,
         )
         try:
-            async with copy_deadline(self.options.copy_timeout_s):
-                if self.claims is not None and not upload.is_single:
-                    await self.claims.claim(keys.log)
+            async with copy_deadline(self._options.copy_timeout_s):
+                if self._claims is not None and not upload.is_single:
+                    await self._claims.claim(keys.log)
                 async with upload:
                     log = await pipeline.run(data.log_segment, upload)
                 if not upload.is_confirmed:
@@ -202,7 +212,7 @@ class SegmentWriter:
     async def _wait_for_other(self, metadata: RemoteLogSegmentMetadata) -> StoredManifest:
         """Wait for another process's copy of the segment, and return its manifest."""
         for _ in range(_OTHER_COPY_POLLS):
-            if (manifest := await self.manifests.find(metadata)) is not None:
+            if (manifest := await self._manifests.find(metadata)) is not None:
                 return manifest
             await asyncio.sleep(_OTHER_COPY_PAUSE_S)
         raise ConcurrentUpdateError(
@@ -211,10 +221,10 @@ class SegmentWriter:
         )
 
     async def _is_copied(self, metadata: RemoteLogSegmentMetadata) -> bool:
-        return await self.manifests.find(metadata) is not None
+        return await self._manifests.find(metadata) is not None
 
     async def _check_stored_size(self, key: str, expected_bytes: int) -> None:
-        stored_bytes = await self.objects.size_bytes(key)
+        stored_bytes = await self._objects.size_bytes(key)
         if stored_bytes != expected_bytes:
             raise RemoteStorageUnavailableError(
                 f"{expected_bytes} bytes were written to {key}, but the store has {stored_bytes}",
@@ -234,9 +244,9 @@ class SegmentWriter:
 
     async def _withdraw_if_log_missing(self, keys: SegmentKeys) -> bool:
         """Delete a manifest whose log is missing; returns whether it was."""
-        if await self.objects.size_bytes(keys.log) is not None:
+        if await self._objects.size_bytes(keys.log) is not None:
             return False
-        await self.objects.delete([keys.manifest, keys.indexes])
+        await self._objects.delete([keys.manifest, keys.indexes])
         return True
 
     async def _finish(
@@ -250,16 +260,16 @@ class SegmentWriter:
         owner: SegmentOwner | None,
     ) -> StoredManifest:
         """Write the index bundle, and then the manifest, which makes the segment count as copied."""
-        if index_bytes(data) <= self.options.manifest_bundle_max_bytes:
+        if index_bytes(data) <= self._options.manifest_bundle_max_bytes:
             bundle = build_bundle(metadata, data, table, transform)
         else:
-            bundle = await self.threads.run(build_bundle, metadata, data, table, transform)
-        is_small = len(bundle.data) <= self.options.manifest_bundle_max_bytes
+            bundle = await self._threads.run(build_bundle, metadata, data, table, transform)
+        is_small = len(bundle.data) <= self._options.manifest_bundle_max_bytes
         if not is_small:
-            await self._write_bundle(self.keys.of(metadata).indexes, bundle.data)
-        if owner is None and self.owner:
-            owner = await self.owner.of_topic(metadata.topic_id_partition.topic_id)
-        copied = await self.manifests.create(
+            await self._write_bundle(self._keys.of(metadata).indexes, bundle.data)
+        if owner is None and self._owner:
+            owner = await self._owner.of_topic(metadata.topic_id_partition.topic_id)
+        copied = await self._manifests.create(
             Manifest(
                 metadata=metadata,
                 log=StoredLog(
@@ -271,8 +281,8 @@ class SegmentWriter:
                 ),
                 parts=bundle.parts,
                 bundle=bundle.data if is_small else None,
-                writer_version=self.writer_version,
-                encryption=await self.transforms.envelope_of(transform),
+                writer_version=self._writer_version,
+                encryption=await self._transforms.envelope_of(transform),
                 owner=owner,
             )
         )
@@ -294,10 +304,10 @@ class SegmentWriter:
         Raises:
             ConcurrentCopyError: there is another one.
         """
-        if await self.objects.create(key, data):
+        if await self._objects.create(key, data):
             return
-        is_same_size = await self.objects.size_bytes(key) == len(data)
-        if not is_same_size or not await is_stored(self.objects, key, data):
+        is_same_size = await self._objects.size_bytes(key) == len(data)
+        if not is_same_size or not await is_stored(self._objects, key, data):
             raise ConcurrentCopyError(f"another copy has written {key}")
 
     async def _clean_up(self, metadata: RemoteLogSegmentMetadata, upload: LogUpload) -> None:
@@ -307,13 +317,13 @@ class SegmentWriter:
         the manifest's key stays until the caller deletes the segment or it is swept.
         """
         try:
-            async with asyncio.timeout(self.options.cleanup_timeout_s):
+            async with asyncio.timeout(self._options.cleanup_timeout_s):
                 await upload.abort()
                 if not upload.is_visible:
                     return
-                keys = self.keys.of(metadata)
-                if await self.manifests.abandon(keys, "copy failed"):
-                    await self.objects.delete((keys.log, keys.indexes))
+                keys = self._keys.of(metadata)
+                if await self._manifests.abandon(keys, "copy failed"):
+                    await self._objects.delete((keys.log, keys.indexes))
                 else:  # possibly written by this copy, which has not checked yet
                     await self._withdraw_if_log_missing(keys)
         except Exception as error:  # the copy's own error is the one to raise

@@ -1,7 +1,6 @@
 """Settings of topics and brokers."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import KW_ONLY, dataclass
 from typing import TypedDict
 
 from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
@@ -44,16 +43,23 @@ class _Origin(TypedDict):
     trace_id: str
 
 
-@dataclass(eq=False, repr=False)
 class SqlConfigStore:
     """Implements `ConfigStore`."""
 
-    database: Database
-    signal: ChangeSignal
-    _: KW_ONLY
-    clock: Clock
-    trace_id: Callable[[], str]
-    fates: Fates
+    def __init__(
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        *,
+        clock: Clock,
+        trace_id: Callable[[], str],
+        fates: Fates,
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._clock = clock
+        self._trace_id = trace_id
+        self._fates = fates
 
     async def alter(
         self, resource: ConfigResource, changes: Sequence[ConfigChange], *, validate_only: bool
@@ -97,8 +103,8 @@ class SqlConfigStore:
                     )
             return configs, await transaction.finish()
 
-        altered = await self.database.write_contended(work)
-        self.signal.changed(CLUSTER)
+        altered = await self._database.write_contended(work)
+        self._signal.changed(CLUSTER)
         return altered
 
     async def _switch_tiering(
@@ -120,16 +126,16 @@ class SqlConfigStore:
         connection = transaction.connection
         topic_id = await connection.scalar(select(topic.c.topic_id).where(topic.c.name == name))
         assert topic_id is not None
-        origin: _Origin = {"now_ms": self.clock.now_ms(), "trace_id": self.trace_id()}
+        origin: _Origin = {"now_ms": self._clock.now_ms(), "trace_id": self._trace_id()}
         if is_true(after, REMOTE_STORAGE_ENABLE):
             finished = await tiering_switch.check_deletions_finished(connection, topic_id)
             if not (validate_only or is_true(before, REMOTE_STORAGE_ENABLE)):
-                await self.fates.tiering_begins(connection, topic_id)
+                await self._fates.tiering_begins(connection, topic_id)
             if finished and not validate_only:
                 await tiering_switch.reopen(connection, topic_id, **origin)
                 await apply_transition(transaction, _is_of(name), leadership.tiered_again)
         elif is_true(before, REMOTE_STORAGE_ENABLE) and not validate_only:
-            await self.fates.tiering_ends(connection, topic_id, name, after)
+            await self._fates.tiering_ends(connection, topic_id, name, after)
             # A cancelled conversion also ends tiering, but is not meant to cost a record.
             if any(change.key == REMOTE_STORAGE_ENABLE for change in changes):
                 await give_up_remote_part(connection, topic_id)
@@ -138,7 +144,7 @@ class SqlConfigStore:
             )
 
     async def describe(self, resource: ConfigResource) -> Mapping[str, str]:
-        return await self.database.read(lambda connection: _read(connection, resource))
+        return await self._database.read(lambda connection: _read(connection, resource))
 
     async def topic_defaults(self, resource: ConfigResource) -> Mapping[str, str] | None:
         if resource.type is not ConfigResourceType.BROKER or not resource.name.isdecimal():
@@ -146,7 +152,7 @@ class SqlConfigStore:
         query = select(broker.c.topic_defaults).where(
             cast(broker.c.broker_id, Text) == resource.name
         )
-        defaults: Mapping[str, str] | None = await self.database.scalar(query)
+        defaults: Mapping[str, str] | None = await self._database.scalar(query)
         return defaults
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import KW_ONLY, asdict, dataclass
+from dataclasses import asdict
 from typing import Final
 
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
@@ -52,22 +52,26 @@ _LAST_EXPORT: Final = text(
 )
 
 
-@dataclass(eq=False, repr=False)
 class SqlRecoveryStore:
     """Implements `RecoveryStore`."""
 
-    database: Database
-    signal: ChangeSignal
-    _: KW_ONLY
-    max_partitions: int
-    has_grace: bool = True
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        *,
+        max_partitions: int,
+        has_grace: bool = True,
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._max_partitions = max_partitions
+        self._has_grace = has_grace
         self._cache = ManifestCache()
         self._exporting = asyncio.Lock()
 
     async def status(self) -> ports.RecoveryStatus:
-        [row] = await self.database.read(lambda connection: _STATUS.rows(connection, {}))
+        [row] = await self._database.read(lambda connection: _STATUS.rows(connection, {}))
         cluster_id, version, idle_versions, manifest_sequence, outdated, awaited, live = row
         return ports.RecoveryStatus(
             cluster_id=cluster_id,
@@ -92,7 +96,7 @@ class SqlRecoveryStore:
         """Returns an export without data if the stored manifest is the last export, and a new one would have the same content."""
 
         async def work(connection: AsyncConnection) -> ports.Export | None:
-            values = {"has_grace": self.has_grace}
+            values = {"has_grace": self._has_grace}
             last = (await connection.execute(_LAST_EXPORT, values)).one_or_none()
             if last is None or last[:3] != (cluster_id, stored_sequence, False):
                 return None
@@ -110,7 +114,7 @@ class SqlRecoveryStore:
                 is_unchanged=True,
             )
 
-        return await self.database.snapshot(work)
+        return await self._database.snapshot(work)
 
     async def _export(self, cluster_id: str, stored_sequence: int) -> ports.Export:
         async def advance(connection: AsyncConnection) -> RecoveryState:
@@ -124,7 +128,7 @@ class SqlRecoveryStore:
                 await mark_outdated(changes, state)
             else:
                 state.manifest_sequence += 1
-                await start_erasures(connection, has_grace=self.has_grace)
+                await start_erasures(connection, has_grace=self._has_grace)
                 await save_state(connection, state)
             return state
 
@@ -139,17 +143,17 @@ class SqlRecoveryStore:
             await self._cache.refresh(connection)
             return await prepared_transactions(connection)
 
-        state = await self.database.write(advance)
+        state = await self._database.write(advance)
         if state.outdated:
             raise PreconditionError(OUTDATED, reason=ErrorReason.NOT_READY)
-        sequence, prepared = state.manifest_sequence, await self.database.snapshot(snapshot)
+        sequence, prepared = state.manifest_sequence, await self._database.snapshot(snapshot)
         if prepared is None or not (self._cache.has_topics or stored_sequence):
             return ports.Export(sequence)
-        decisions, heads = await await_markers(self.database, prepared)
+        decisions, heads = await await_markers(self._database, prepared)
         encoded = self._cache.encoded(decisions)
         if encoded.used_percent >= 100:
             return ports.Export(sequence, used_percent=encoded.used_percent)
-        await self.database.execute(
+        await self._database.execute(
             update(tables.cluster_recovery)
             .where(tables.cluster_recovery.c.manifest_sequence == sequence)
             .values(manifest_digest=f"{sequence}:{encoded.digest}")
@@ -174,8 +178,8 @@ class SqlRecoveryStore:
                 await record_rebuild(connection)
             return result
 
-        result = await self.database.write(work)
-        self.signal.changed(CLUSTER)
+        result = await self._database.write(work)
+        self._signal.changed(CLUSTER)
         return result
 
     async def restore_journal(self, part: ports.JournalPart) -> None:
@@ -184,15 +188,15 @@ class SqlRecoveryStore:
             if await store_part(connection, part):
                 await _arrived(changes, await load_state(connection), AWAITED_JOURNAL)
 
-        await self.database.write(work)
-        self.signal.changed(CLUSTER)
+        await self._database.write(work)
+        self._signal.changed(CLUSTER)
 
     async def read_wal_files(self) -> Sequence[tuple[int, bytes]]:
         query = select(read_wal_files).order_by(read_wal_files.c.version.desc())
-        return [(row.version, row.files) for row in await self.database.rows(query)]
+        return [(row.version, row.files) for row in await self._database.rows(query)]
 
     async def forget_read_wal_files(self) -> None:
-        await self.database.execute(delete(read_wal_files))
+        await self._database.execute(delete(read_wal_files))
 
     async def report(self, report: ports.LogReport) -> ports.ReportResult:
         async def work(connection: AsyncConnection) -> ports.ReportResult | str:
@@ -221,7 +225,7 @@ class SqlRecoveryStore:
             )
 
         # Raised outside the transaction, which must commit the mark.
-        result = await self.database.write(work)
+        result = await self._database.write(work)
         if isinstance(result, str):
             raise InvalidConfigurationError(result)
         return result
@@ -237,9 +241,9 @@ class SqlRecoveryStore:
         if report.broker_id < 0:
             return
         for log in (*report.logs, *report.strays):
-            if not 0 <= log.partition < self.max_partitions:
+            if not 0 <= log.partition < self._max_partitions:
                 raise InvalidConfigurationError(
-                    f"directory {log.topic}-{log.partition} exceeds the limit of {self.max_partitions}"
+                    f"directory {log.topic}-{log.partition} exceeds the limit of {self._max_partitions}"
                     " partitions per topic; move it out of log.dirs"
                 )
         values = {

@@ -1,6 +1,5 @@
 """Prunes old, superseded history entries in small batches."""
 
-from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final
 
 import structlog
@@ -71,24 +70,29 @@ _PRUNE_DISKLESS: Final = _pruning(
 )
 
 
-@dataclass(eq=False, repr=False)
 class RemoteLogPruning:
     """Keeps the history bounded, whatever the number of changes.
 
-    Attributes:
+    Args:
         kept_ms: age at which a change may be pruned.
         diskless_kept_ms: time after its deletion at which a diskless topic's segment is forgotten.
         batch_size: entries examined per transaction.
     """
 
-    database: Database
-    clock: Clock
-    _: KW_ONLY
-    kept_ms: int
-    diskless_kept_ms: int
-    batch_size: int
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        database: Database,
+        clock: Clock,
+        *,
+        kept_ms: int,
+        diskless_kept_ms: int,
+        batch_size: int,
+    ) -> None:
+        self._database = database
+        self._clock = clock
+        self._kept_ms = kept_ms
+        self._diskless_kept_ms = diskless_kept_ms
+        self._batch_size = batch_size
         self._diskless_after = 0
 
     async def prune(self) -> int:
@@ -96,18 +100,18 @@ class RemoteLogPruning:
 
         Safe to run on several replicas concurrently. Each batch is atomic.
         """
-        total, _ = await self._scan(PRUNE, self.kept_ms, 0)
-        if self.diskless_kept_ms < self.kept_ms:
+        total, _ = await self._scan(PRUNE, self._kept_ms, 0)
+        if self._diskless_kept_ms < self._kept_ms:
             # This scan continues the last one, so that it does not read the longer history of other topics each time.
             removed, self._diskless_after = await self._scan(
-                _PRUNE_DISKLESS, self.diskless_kept_ms, self._diskless_after
+                _PRUNE_DISKLESS, self._diskless_kept_ms, self._diskless_after
             )
             total += removed
         return total
 
     async def _scan(self, statement: TextClause, kept_ms: int, after: int) -> tuple[int, int]:
         """Returns the number of deleted entries, and the sequence before the last batch that had an old one."""
-        before_ms = self.clock.now_ms() - kept_ms
+        before_ms = self._clock.now_ms() - kept_ms
         resume_after, total = after, 0
         while True:
             last_sequence, removed, young = await self._batch(statement, after, before_ms)
@@ -125,11 +129,11 @@ class RemoteLogPruning:
         values: dict[str, Any] = {
             "after": after,
             "before_ms": before_ms,
-            "batch_size": self.batch_size,
+            "batch_size": self._batch_size,
         }
 
         async def work(connection: AsyncConnection) -> tuple[int | None, int, bool]:
             row = (await connection.execute(statement, values)).one()
             return row.last_sequence, row.removed, row.young
 
-        return await self.database.write(work)
+        return await self._database.write(work)

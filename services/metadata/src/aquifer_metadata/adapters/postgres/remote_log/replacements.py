@@ -1,7 +1,7 @@
 """`SegmentReplacement` on PostgreSQL."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from aquifer_core.capabilities.segment_replacement import Replacement
@@ -62,19 +62,21 @@ SELECT EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = :segment_
 """)
 
 
-@dataclass(eq=False, repr=False)
 class SqlReplacements:
     """Implements `SegmentReplacement`."""
 
-    database: Database
-    signal: ChangeSignal
-    clock: Clock
-    trace_id: Callable[[], str]
+    def __init__(
+        self, database: Database, signal: ChangeSignal, clock: Clock, trace_id: Callable[[], str]
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._clock = clock
+        self._trace_id = trace_id
 
     async def replacement_obstacle(
         self, topic_id_partition: TopicIdPartition, *, compacts: bool
     ) -> str:
-        return await self.database.read(
+        return await self._database.read(
             lambda connection: _obstacle(connection, topic_id_partition, compacts)
         )
 
@@ -94,8 +96,8 @@ class SqlReplacements:
                 raise _lost(replacement, "its id has been used before")
             return added.generation
 
-        generation = await self.database.write(work)
-        self.signal.changed(partition_signal(output.topic_id_partition))
+        generation = await self._database.write(work)
+        self._signal.changed(partition_signal(output.topic_id_partition))
         return generation
 
     async def commit_replacement(self, replacement: Replacement, *, keep_inputs_ms: int) -> None:
@@ -121,14 +123,14 @@ class SqlReplacements:
             )
             await write_steps.retire_replaced(connection, done, origin, keep_ms=keep_inputs_ms)
 
-        await self.database.write(work)
-        self.signal.changed(partition_signal(output.topic_id_partition))
+        await self._database.write(work)
+        self._signal.changed(partition_signal(output.topic_id_partition))
 
     def _origin(self, replacement: Replacement, reason: str) -> Mapping[str, Any]:
         return {
             "writer_leader_epoch": replacement.leader_epoch,
-            "trace_id": self.trace_id(),
-            "now_ms": self.clock.now_ms(),
+            "trace_id": self._trace_id(),
+            "now_ms": self._clock.now_ms(),
             "reason": reason,
         }
 

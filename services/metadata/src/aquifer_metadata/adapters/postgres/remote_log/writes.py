@@ -1,7 +1,6 @@
 """Segment metadata writes, serialized per partition by a row lock."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from aquifer_core.capabilities.bulk_deletion import DeletionStep
@@ -39,20 +38,25 @@ OnLogStart = Callable[[AsyncConnection, TopicIdPartition, int | None], Awaitable
 """Is called in the transaction that moves a recorded log start, with its previous value."""
 
 
-@dataclass(eq=False, repr=False)
 class RemoteLogWrites:
     """Writes remote segment metadata."""
 
-    database: Database
-    signal: ChangeSignal
-    clock: Clock
-    trace_id: Callable[[], str]
-    on_log_start: OnLogStart | None = None
-
-    def __post_init__(self) -> None:
-        self._fast_copies = fast_writes.FastPath(self.database)
-        self._fast_steps = fast_writes.FastPath(self.database, bulk_deletion.STEP)
-        self._fast_moves = fast_writes.FastPath(self.database, bulk_deletion.MOVE_PARTITION)
+    def __init__(
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        clock: Clock,
+        trace_id: Callable[[], str],
+        on_log_start: OnLogStart | None = None,
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._clock = clock
+        self._trace_id = trace_id
+        self._on_log_start = on_log_start
+        self._fast_copies = fast_writes.FastPath(database)
+        self._fast_steps = fast_writes.FastPath(database, bulk_deletion.STEP)
+        self._fast_moves = fast_writes.FastPath(database, bulk_deletion.MOVE_PARTITION)
         self._turns: KeyedLocks[PartitionKey] = KeyedLocks()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
@@ -181,8 +185,8 @@ class RemoteLogWrites:
             await connection.execute(
                 statements.MOVE_EARLIEST, values | {"version": partition["version"]}
             )
-            if self.on_log_start is not None:
-                await self.on_log_start(connection, tip, current)
+            if self._on_log_start is not None:
+                await self._on_log_start(connection, tip, current)
             return True
 
         await self._write(tip, work)
@@ -194,7 +198,7 @@ class RemoteLogWrites:
             for tip in sorted(leaders)
         ]
         if rows:
-            await self.database.write(
+            await self._database.write(
                 lambda connection: connection.execute(statements.SEE_LEADERS, rows)
             )
 
@@ -206,12 +210,12 @@ class RemoteLogWrites:
         leader_epoch: int | None,
     ) -> bool:
         """Tries the single-statement path; False if it did not apply and changed nothing."""
-        values |= fast_writes.origin_values(leader_epoch, self.trace_id(), self.clock.now_ms())
+        values |= fast_writes.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
         # A statement takes one write per partition, and concurrent ones would make each other's fast path fail.
         async with self._turns.hold(partition_key(tip)):
             done = await path.has_effect(values)
         if done:
-            self.signal.changed(partition_signal(tip))
+            self._signal.changed(partition_signal(tip))
         return done
 
     async def _write(self, tip: TopicIdPartition, work: Work[bool]) -> bool:
@@ -219,15 +223,15 @@ class RemoteLogWrites:
 
         Without one it still takes a version and fences older leaders.
         """
-        if is_changed := await self.database.write(work):
-            self.signal.changed(partition_signal(tip))
+        if is_changed := await self._database.write(work):
+            self._signal.changed(partition_signal(tip))
         return is_changed
 
     def _origin(self, leader_epoch: int | None) -> dict[str, Any]:
         return {
             "writer_leader_epoch": leader_epoch,
-            "trace_id": self.trace_id(),
-            "now_ms": self.clock.now_ms(),
+            "trace_id": self._trace_id(),
+            "now_ms": self._clock.now_ms(),
         }
 
 

@@ -3,7 +3,7 @@
 import json
 import uuid
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from functools import partial
 from typing import Any, Final
 
@@ -126,32 +126,39 @@ SELECT cluster_id, NOT EXISTS (SELECT FROM remote_store) AS lacks_storage FROM c
 _HIDE_AGAIN_S: Final = 30.0
 
 
-@dataclass
 class SqlTrashStore:
     """Implements `TrashStore`."""
 
-    database: Database
-    signal: ChangeSignal
-    policy: TrashPolicy
-    clock: Clock
-    trace_id: Callable[[], str]
-    defaults: TopicDefaults
-
-    def __post_init__(self) -> None:
-        self._fates = Fates(self.database, self.policy, self.clock)
+    def __init__(
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        policy: TrashPolicy,
+        *,
+        clock: Clock,
+        trace_id: Callable[[], str],
+        defaults: TopicDefaults,
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._policy = policy
+        self._clock = clock
+        self._trace_id = trace_id
+        self._defaults = defaults
+        self._fates = Fates(database, policy, clock)
         self._hide_at_s: dict[uuid.UUID, float] = {}
 
     async def describe(
         self, name: str, topic_id: KafkaUuid | None, configs: Mapping[str, str]
     ) -> pb.DescribeTrashResponse:
-        if not (rows := await self.database.rows(_CLUSTER)):
+        if not (rows := await self._database.rows(_CLUSTER)):
             raise change_log.not_initialized()
-        rules = self.policy.rules()
+        rules = self._policy.rules()
         state = pb.DescribeTrashResponse(**rows[0]._asdict(), **asdict(rules))
         if not name:
             return state
         values = {"topic_id": topic_id and to_uuid(topic_id), "configs": json.dumps(configs)}
-        waited_ms = await self.database.scalar(_UNCOMPACTED, values)
+        waited_ms = await self._database.scalar(_UNCOMPACTED, values)
         oldest = DeletedSegment(topic=name, configs=configs, uncompacted_for_ms=waited_ms or 0)
         state.topic_keep_ms = rules.grace_ms_of(name, configs)
         state.records_keep_ms = 0 if state.lacks_storage else trash.keep_ms(oldest, rules)
@@ -164,7 +171,7 @@ class SqlTrashStore:
             "partitions": [partition.partition for partition in partitions],
             "segment_ids": list(map(segment_uuid, segment_ids)),
         }
-        if len(rows := await self.database.rows(_SEGMENTS, values)) < len(segment_ids):
+        if len(rows := await self._database.rows(_SEGMENTS, values)) < len(segment_ids):
             raise change_log.not_initialized()
         return list(map(self._disposal, partitions, rows))
 
@@ -172,7 +179,7 @@ class SqlTrashStore:
         self, name: str, *, with_sizes: bool
     ) -> AsyncIterator[list[pb.DeletedTopic]]:
         values = {"name": name, "with_sizes": with_sizes, "after": uuid.UUID(int=0)}
-        while rows := await self.database.rows(_TOPICS, values):
+        while rows := await self._database.rows(_TOPICS, values):
             yield [pb.DeletedTopic(**_with_ids_as_text(row._asdict())) for row in rows]
             if len(rows) < _PAGE:
                 return
@@ -184,7 +191,7 @@ class SqlTrashStore:
             rows = await connection.execute(_FATES, {"topic_ids": list(map(to_uuid, topic_ids))})
             return {from_uuid(row.id): row.is_kept for row in rows}
 
-        return await self.database.read(work)
+        return await self._database.read(work)
 
     async def release(self, deleted_ms: Mapping[KafkaUuid, int | None]) -> None:
         ids, times = list(map(to_uuid, deleted_ms)), list(deleted_ms.values())
@@ -193,25 +200,25 @@ class SqlTrashStore:
 
     async def release_due(self) -> None:
         """Releases the topics whose grace period has ended by this clock and by the database's. Safe on several replicas at once."""
-        while await self.database.rows(text(_DUE), values := {"now_ms": self.clock.now_ms()}):
+        while await self._database.rows(text(_DUE), values := {"now_ms": self._clock.now_ms()}):
             await self._release(_DUE, values)
 
     async def hide_saved(self) -> None:
         """Hides the topics that a rebuild or an earlier release has left saved, as soon as the cluster can host them."""
-        saved = [row.topic_id for row in await self.database.rows(_SAVED)]
+        saved = [row.topic_id for row in await self._database.rows(_SAVED)]
         self._hide_at_s = {key: self._hide_at_s.get(key, 0.0) for key in saved}
-        if not saved or not await self.database.read(may_hide_topics):
+        if not saved or not await self._database.read(may_hide_topics):
             return
         for topic_id in saved:
-            if (now_s := self.clock.monotonic_s()) < self._hide_at_s[topic_id]:
+            if (now_s := self._clock.monotonic_s()) < self._hide_at_s[topic_id]:
                 continue
             self._hide_at_s[topic_id] = now_s + _HIDE_AGAIN_S
             try:
-                await self.database.write_contended(partial(self._hide, topic_id))
+                await self._database.write_contended(partial(self._hide, topic_id))
             except (InvalidRequestError, PreconditionError) as error:
                 named = str(from_uuid(topic_id))
                 logger.warning("deleted_topic_not_hosted", topic_id=named, error=error.message)
-            self.signal.changed(CLUSTER)
+            self._signal.changed(CLUSTER)
 
     async def _hide(self, topic_id: uuid.UUID, connection: AsyncConnection) -> None:
         changes = await change_log.begin(connection)
@@ -222,14 +229,14 @@ class SqlTrashStore:
         replicas = kept.replicas_among(await restoring.known_brokers(connection))
         # Empty logs would take the place of those on brokers that may return. Only a restore decides that.
         if is_coordinated(kept.configs) or all(replicas):
-            factory = PartitionFactory(self.defaults)
+            factory = PartitionFactory(self._defaults)
             partitions = await restoring.partitions_of(connection, kept, factory)
-            now_ms, trace_id = self.clock.now_ms(), self.trace_id()
+            now_ms, trace_id = self._clock.now_ms(), self._trace_id()
             await restoring.hide(changes, kept, partitions, now_ms=now_ms, trace_id=trace_id)
             await changes.finish()
 
     def _disposal(self, partition: TopicIdPartition, row: Row[Any]) -> Disposal:
-        rules = self.policy.rules()
+        rules = self._policy.rules()
         is_known, now_ms = row.end_offset is not None, self._fates.earlier_ms(row)
         kept = self._fates.current(row)
         segment = DeletedSegment(
@@ -259,7 +266,7 @@ class SqlTrashStore:
             gone = sorted((row for row in taken if not row.is_live), key=lambda row: row.topic_id)
             hidden = {row.topic_id: row.name for row in gone if not row.partitions}
             tiered = {row.topic_id for row in gone if row.is_tiered} & hidden.keys()
-            now_ms, trace_id = self.clock.now_ms(), self.trace_id()
+            now_ms, trace_id = self._clock.now_ms(), self._trace_id()
             await remove_partitions(changes, hidden, tiered, now_ms=now_ms, trace_id=trace_id)
             mark = partial(mark_topic, connection, tiered=False, now_ms=now_ms, trace_id=trace_id)
             for row in gone:
@@ -277,9 +284,9 @@ class SqlTrashStore:
             await changes.finish(force=bool(gone))
             return [row.name for row in gone]
 
-        if names := await self.database.write_contended(work):
+        if names := await self._database.write_contended(work):
             logger.info("deleted_topics_released", topics=len(names), examples=names[:10])
-            self.signal.changed(CLUSTER)
+            self._signal.changed(CLUSTER)
 
 
 def _with_ids_as_text(row: Mapping[str, Any]) -> dict[str, Any]:
