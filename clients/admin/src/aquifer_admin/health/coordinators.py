@@ -116,8 +116,6 @@ async def _check(watch: ServiceWatch, found: CoordinatorStatus, partitions: Coun
     except AquiferError as error:
         found.findings.append(failed_check("journal mirror", Role.STORAGE, error))
     shards = await _shards_once_claimed(session, has_coordinators=bool(described.addresses))
-    if shards is None:
-        return
     found.shards = [
         _shard(shards, info, mirrored, partitions[info.shard]) for info in shards.shards
     ]
@@ -141,11 +139,11 @@ async def _check(watch: ServiceWatch, found: CoordinatorStatus, partitions: Coun
     found.note = _note(len(working), found.shards, described.older_process)
 
 
-async def _shards_once_claimed(session: Session, *, has_coordinators: bool) -> Shards | None:
+async def _shards_once_claimed(session: Session, *, has_coordinators: bool) -> Shards:
     """Reads the shards. One that is new, or was just handed over, gets the length of a lease to find its owner."""
     for _ in range(round(LEASE_S / _CLAIM_POLL_S)):
         shards = await session.metadata.shards()
-        if not (has_coordinators and shards and any(map(_awaits_claim, shards.shards))):
+        if not (has_coordinators and any(map(_awaits_claim, shards.shards))):
             break
         await asyncio.sleep(_CLAIM_POLL_S)
     return shards

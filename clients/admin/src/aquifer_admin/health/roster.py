@@ -14,7 +14,6 @@ from aquifer_rpc.process.addresses import resolved
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import ServiceState, State, connect_error
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 
 _CONNECT_S: Final = 1.0
 _ADDRESS_KEPT_MS: Final = 3_600_000
@@ -23,7 +22,7 @@ _ADDRESS_KEPT_MS: Final = 3_600_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Roster:
-    """The metadata service's replicas and findings. It is empty with release 0.6.0 or earlier.
+    """The metadata service's replicas and findings.
 
     Attributes:
         probed: The replicas that were also probed from here, each with the result.
@@ -65,8 +64,7 @@ class Roster:
 
 async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roster:
     """Reads the roster, and finds the probed replicas in it."""
-    if (response := await if_supported(metadata.describe_roster())) is None:
-        return Roster()
+    response = await metadata.describe_roster()
     replicas = list(map(replica_from_pb, response.replicas))
     addresses = await in_parallel(resolved(row.address) for row in rows)
     return Roster(

@@ -463,10 +463,9 @@ class Metadata(Peer):
         pages = await self.list_task_pauses()
         return [convert.task_pause_from_pb(pause) for page in pages for pause in page.pauses]
 
-    async def shards(self) -> Shards | None:
-        """Describes the journal's shards; None if the service predates coordinators."""
-        response = await if_supported(self.describe_shards())
-        return response and shards_from_pb(response.shards)
+    async def shards(self) -> Shards:
+        """Describes the journal's shards."""
+        return shards_from_pb((await self.describe_shards()).shards)
 
     async def recovery_state(self) -> recovery_pb.DescribeRecoveryResponse | None:
         """Describes a recovery in progress; None if the service predates recovery."""

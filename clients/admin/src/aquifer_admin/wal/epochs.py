@@ -57,7 +57,7 @@ class CoordinatedWal:
 async def read_coordinated_wal(session: Session) -> CoordinatedWal:
     """Lists the store, unless the cluster has never had a coordinated topic."""
     shards = await session.metadata.shards()
-    if shards is None or not shards.shards:
+    if not shards.shards:
         return CoordinatedWal()
     epochs: dict[int, Epoch] = {}
     for file in await _stored_files(session, shards.cluster_id):

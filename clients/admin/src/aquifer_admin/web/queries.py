@@ -266,7 +266,7 @@ class Queries(AbstractAsyncContextManager["Queries"]):
     async def _wal(self) -> list[Pin]:
         """Returns the partitions that keep WAL files, the oldest first."""
         pins = await leader_pins(self._session)
-        if (shards := await self._session.metadata.shards()) is not None and shards.shards:
+        if (await self._session.metadata.shards()).shards:
             pins += await coordinated_pins(self._session)
         return sorted(pins, key=lambda pin: -pin.oldest_age_ms)
 
