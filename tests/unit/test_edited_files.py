@@ -17,10 +17,8 @@ from pydantic import SecretStr, create_model
 BROKER = "log.retention.hours=87600\nnode.id=1\naquifer.metadata.endpoints=127.0.0.1:1\n"
 CREDENTIALS = "[default]\naws_access_key_id = id\naws_secret_access_key = {}\n"
 EDITORS = {
-    **{
-        name: lambda text, name=name: text.encode(name)
-        for name in ("utf-8-sig", "utf-16", "utf-16-be", "latin-1")
-    },
+    "marked": lambda text: text.encode("utf-8-sig"),
+    "ctrl-z": lambda text: text.rstrip().encode() + b"\x1a",
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
     "padded": lambda text: text.replace("\n", " \t\n  ").encode(),
@@ -129,7 +127,7 @@ def test_invalid_json_names_the_cause(data, cause):
 
 
 @pytest.mark.parametrize(
-    ("data", "cause"), [("-----BEGIN".encode("utf-16"), "UTF-16"), (b"\n  -----BEGIN", "line 2")]
+    ("data", "cause"), [("-----BEGIN".encode("utf-16"), "as UTF-8"), (b"\n  -----BEGIN", "line 2")]
 )
 def test_unusable_pem_names_the_cause(file, data, cause):
     with pytest.raises(InvalidConfigurationError, match=cause):

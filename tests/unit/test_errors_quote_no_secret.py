@@ -5,10 +5,14 @@ import traceback
 from pathlib import Path
 
 import pytest
+from aquifer_admin.costs.prices import load_prices
+from aquifer_admin.kafka.properties_file import read_properties
 from aquifer_broker.__main__ import main as broker_main
 from aquifer_broker.config.properties import load_broker_config
+from aquifer_broker.protocol.listener.key_stores import read_key_stores
 from aquifer_broker.security.users import read_users
 from aquifer_client.kafka_security import security_arguments
+from aquifer_client.kafka_tls import stores
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.log_dir.properties import parse_properties
 from aquifer_manager.settings import RoleSettings
@@ -16,11 +20,14 @@ from aquifer_metadata.adapters.postgres.engine.dsn import connection_parameters
 from aquifer_metadata.settings import DatabaseSettings
 from aquifer_rpc.auth.identities import Identities
 from aquifer_rpc.auth.tokens import TokenFile
+from aquifer_rpc.process.config_providers import ConfigProviders
 from aquifer_rpc.settings import TelemetrySettings
 from aquifer_rpc.telemetry.variables import destination
 from aquifer_rpc.tls.files import TlsFiles
+from aquifer_standalone.demo.dataset import load_lines
 from aquifer_standalone.readiness import S3Target
 from aquifer_standalone.security.credentials import Credentials
+from aquifer_storage.adapters.cloud import gcs
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.limits_file import LimitsFile
 from aquifer_storage.adapters.s3.aws_credentials import aws_provider
@@ -79,6 +86,51 @@ READERS = {
 def test_a_malformed_file_is_named(tmp_path, reader, content):
     (tmp_path / "file").write_bytes(content)
     assert str(tmp_path) in refusal(READERS[reader], tmp_path / "file")
+
+
+def key_of_a_ring(file: Path) -> None:
+    (ring := file.with_name("ring")).write_text('{"active": "a", "keys": {"a": "file"}}')
+    asyncio.run(FileKeyRing(ring).check())
+
+
+def store_password(file: Path) -> None:
+    (store := file.with_name("store.p12")).write_bytes(b"0")
+    read_key_stores(store, store, None, {"aquifer.ssl.keystore.password.file": str(file)}.get)
+
+
+def client_key(file: Path) -> None:
+    (chain := file.with_name("chain.pem")).write_text("-----BEGIN CERTIFICATE-----")
+    stores.Identity.take({stores.KEYSTORE: str(chain), stores.KEY_FILE: str(file)})
+
+
+TYPED_FILES = {name: read for name, read in READERS.items() if name != "properties"} | {
+    "server.properties": load_broker_config,
+    "client properties": read_properties,
+    "config provider": lambda file: ConfigProviders(
+        {
+            "config.providers": "dir",
+            "config.providers.dir.class": "org.apache.kafka.common.config.provider.DirectoryConfigProvider",
+        }
+    ).resolve("ssl.key.password", f"${{dir:{file.parent}:file}}"),
+    "key of a ring": key_of_a_ring,
+    "store password": store_password,
+    "client trust": lambda file: stores.Trust.take({stores.TRUSTSTORE: str(file)}),
+    "client key": client_key,
+    "GCS": gcs._file_credentials,
+    "prices": load_prices,
+    "demo": load_lines,
+}
+
+
+@pytest.mark.parametrize("reader", TYPED_FILES)
+def test_another_encoding_is_refused_with_the_remedy(tmp_path_factory, reader):
+    file = tmp_path_factory.mktemp("in") / "file"
+    for encoding in ("cp1251", "utf-16", "utf-16-le", "utf-16-be", "utf-32"):
+        file.write_bytes(f"-----BEGIN {SECRET}\r\nalice=пароль\r\n".encode(encoding))
+        message = refusal(TYPED_FILES[reader], file)
+        line = 2 if encoding == "cp1251" else 1
+        assert f"line {line} is not UTF-8 text; save the file as UTF-8" in message
+        assert str(file.parent) in message
 
 
 @pytest.mark.parametrize("reader", ["token", "identities", "TLS", "key ring"])

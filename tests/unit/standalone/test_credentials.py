@@ -24,8 +24,8 @@ def test_credentials_are_private_and_survive_a_restart(tmp_path):
 
 def test_files_saved_by_powershell_are_read(tmp_path):
     credentials = Credentials(tmp_path)
-    credentials.users_file.write_bytes("admin=pässword\r\n".encode("utf-16"))
-    credentials.token_file("viewer").write_bytes(f"{'t' * 16}\r\n".encode("utf-16"))
+    credentials.users_file.write_bytes("admin=pässword\r\n".encode("utf-8-sig"))
+    credentials.token_file("viewer").write_bytes(f"{'t' * 16}\r\n".encode("utf-8-sig"))
     credentials.identities_file.unlink()
     restarted = Credentials(tmp_path)
     assert restarted.password("admin") == "pässword"
@@ -37,7 +37,7 @@ def test_status_shows_the_folder_as_text(tmp_path, capsys):
     assert capsys.readouterr().out.replace("\n", "").endswith(r"[/x]\x1b[2J")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_folder_from_before_the_coordinator_admits_it_once(tmp_path, encoding):
     credentials = Credentials(tmp_path)
     file = credentials.identities_file

@@ -13,8 +13,8 @@ def test_every_partition_rolls_segments_at_any_amount(megabytes):
 
 
 def test_each_line_is_one_record(tmp_path):
-    (tmp_path / "in").write_bytes(b"a\r\n\n\xff\0")
-    assert [line.value for line in load_lines(tmp_path / "in")] == [b"a", b"", b"\xff\0"]
+    (tmp_path / "in").write_bytes("\ufeffa\r\n\néén".encode())
+    assert [line.value for line in load_lines(tmp_path / "in")] == [b"a", b"", "één".encode()]
 
 
 @pytest.mark.parametrize(("size", "message"), [(0, "no lines"), (MIB, "in:1: the line has")])
@@ -22,9 +22,3 @@ def test_unusable_input_is_rejected(tmp_path, size, message):
     (tmp_path / "in").write_bytes(b"x" * size)
     with pytest.raises(ValueError, match=message):
         load_lines(tmp_path / "in")
-
-
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-def test_records_are_utf8_whatever_the_file_is(tmp_path, encoding):
-    (tmp_path / "in").write_bytes("één\r\ntwo\r\n".encode(encoding))
-    assert [line.value.decode() for line in load_lines(tmp_path / "in")] == ["één", "two"]

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from aquifer_admin.credentials.kept_text import replace_private
 from aquifer_broker.config.properties import load_properties
-from aquifer_core.config.text import decode_edited_text
+from aquifer_core.config.text import NotUtf8Error, decode_edited_text
 from aquifer_core.config.topic import is_true
 from aquifer_core.errors import InvalidConfigurationError
 
@@ -109,6 +109,8 @@ def _recorded(data_dir: Path) -> dict[str, Any]:
         }
     except FileNotFoundError:
         return {}
+    except NotUtf8Error as error:
+        raise InvalidConfigurationError(f"{file}: {error}") from None
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise InvalidConfigurationError(
             f"{file} is invalid; delete it, and pass the folder's --port-offset and its highest"

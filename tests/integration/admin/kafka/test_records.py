@@ -50,7 +50,7 @@ def objects(out):
 
 async def test_keyed_lines_of_a_windows_file_come_back(aquifer, broker):
     await create(broker, partitions=3, cleanup_policy="compact")
-    file = aquifer.file("21\tgröße\r\n\r\nfoobar\t\r\n".encode("utf-16"))
+    file = aquifer.file("21\tgröße\r\n\r\nfoobar\t\r\n".encode("utf-8-sig"))
     assert "need keys" in await aquifer.error("produce", "t", file)
 
     options = ("--key-separator", r"\t", "--tombstones", "--header", "from=test")

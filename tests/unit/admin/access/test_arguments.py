@@ -117,7 +117,7 @@ def test_addresses_are_stored_as_java_prints_them():
     assert wanted.among([stored[0]._replace(host="::1")])
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["", "\n", "\r\n", "\n \n"])
 def test_a_password_file_as_editors_save_it(tmp_path, encoding, end):
     (file := tmp_path / "password").write_bytes(f'pä ss#"{end}'.encode(encoding))
@@ -131,7 +131,7 @@ def test_a_password_file_as_editors_save_it(tmp_path, encoding, end):
         (b"Tr0ub4dor\nmore\n", "several lines"),
         (b"Tr0ub4dor \r\n", "white space"),
         (b"Tr0ub4dor\x1b[D", "unprintable"),
-        (b"Tr0ub4dor\xe4", "not valid UTF-8"),
+        (b"Tr0ub4dor\xe4", "save the file as UTF-8"),
         (b"Tr0ub4dor" * 500, "more than 4096 bytes"),
     ],
     ids=range(6),

@@ -221,7 +221,7 @@ def test_edits_of_the_shared_files_reach_the_hosts(folder, tmp_path):
         "users.properties": "alice=pässword\n",
     }
     for name, text in added.items():
-        (folder / name).write_text(text + (folder / name).read_text(), "utf-16", newline="\r\n")
+        (folder / name).write_text(text + (folder / name).read_text(), "utf-8-sig", newline="\r\n")
     assert secure(folder) == 0
     for name, text in added.items():
         assert (folder / "hosts/m" / name).read_text().startswith(text)

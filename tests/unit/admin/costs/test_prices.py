@@ -10,7 +10,7 @@ from aquifer_admin.costs.prices import DEFAULT_PRICES, Prices, load_prices
 EURO = Prices(currency="€", disk_per_gib_month=0.1, per_1000_gets=4e-07, cross_zone_per_gib=0)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("text", [EURO.as_toml(), json.dumps(asdict(EURO), indent=1)])
 def test_a_file_replaces_the_table(tmp_path, text, encoding):
     (tmp_path / "prices").write_bytes(text.replace("\n", "\r\n").encode(encoding))

@@ -20,29 +20,32 @@ def values(data, **options):
 
 @pytest.mark.parametrize("piece", [1, 3, 1000])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
-def test_encodings_and_line_ends(encoding, line_end, piece):
+@pytest.mark.parametrize(
+    ("saved", "named"),
+    [
+        ("utf-8", "utf-8"),
+        ("utf-8-sig", "utf-8"),
+        *((name, name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32", "gb18030")),
+    ],
+)
+def test_encodings_and_line_ends(saved, named, line_end, piece):
     for last in ("", line_end):
-        data = (line_end.join(LINES) + last).encode(encoding)
-        assert values(data, piece=piece) == [each.encode() for each in LINES]
+        data = (line_end.join(LINES) + last).encode(saved)
+        assert values(data, piece=piece, encoding=named) == [each.encode() for each in LINES]
 
 
-@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le"])
-def test_wide_text_without_a_mark(encoding):
-    assert values("\r\n".join(LINES).encode(encoding)) == [each.encode() for each in LINES]
+@pytest.mark.parametrize("text", ["one\r\ntwo\r\n", "上海\n", "один\nдва"])
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "utf-32-be"])
+def test_wide_text_gives_no_record_unless_its_encoding_is_named(encoding, text):
+    with pytest.raises(ValueError, match=r"is not UTF-8 text; save the file as UTF-8.*--encoding"):
+        next(LineParser(LineFormat(), 100).feed(text.encode(encoding)))
 
 
-@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
-def test_wide_text_without_a_mark_can_be_named_without_its_byte_order(encoding):
-    assert values("上海\n".encode(encoding), encoding=encoding[:6]) == ["上海".encode()]
+def test_a_named_encoding_is_converted():
+    assert values("5 €\n".encode("cp1252"), encoding="cp1252") == ["5 €".encode()]
 
 
-def test_a_named_encoding_is_converted_unless_a_mark_names_another():
-    for data in ("5 €\n".encode("cp1252"), "5 €\n".encode("utf-16"), "5 €\n".encode("utf-8-sig")):
-        assert values(data, encoding="cp1252") == ["5 €".encode()]
-
-
-@pytest.mark.parametrize("line", [b"a\0b", b"\x1b[2J\x07", b"a\rb", "a\u2028\x85b".encode()])
+@pytest.mark.parametrize("line", [b"\x1b[2J\x07", b"a\rb", "a\u2028\x85b".encode()])
 def test_control_characters_are_data(line):
     assert values(line + b"\n") == [line]
 
@@ -88,11 +91,16 @@ def test_a_large_file_with_cr_is_not_one_line():
         (b"a\n" + b"x" * 101 + b"\nb\n", {}, "line 2 is longer"),
         (b"x" * 100, {"key": b"k"}, "line 1 is longer"),
         (b"a:1\nb\n", {"key_separator": b":"}, "line 2 has no key separator ':'"),
-        ("a\nb\ngröße\n".encode("cp1252"), {}, "line 3 is not valid UTF-8.*--encoding"),
-        (b"a\n\x81\n", {"encoding": "cp1252"}, "line 2 is not valid CP1252"),
-        ("a\nb".encode("utf-16")[:-1], {}, "line 2 is not valid UTF-16"),
-        (b"line\n" * 40 + "ab\r\n".encode("utf-16-le"), {}, "looks like UTF-"),
-        ("a\r\n".encode("utf-16") + b"hello\n", {}, "line 2 looks like UTF-8"),
+        ("a\nb\ngröße\n".encode("cp1252"), {}, "line 3 is not UTF-8 text.*--encoding"),
+        (b"a\n\x81\n", {"encoding": "cp1252"}, "line 2 is not CP1252 text"),
+        ("a\rb\rgröße\r".encode("mac-roman"), {}, "line 3 is not UTF-8 text"),
+        (b"a\nb\0c\n", {}, "line 2 is not UTF-8 text.*--encoding raw"),
+        (b"a\nb\xc3", {}, "line 2 is not UTF-8 text"),
+        (b"line\n" * 40 + "ab\r\n".encode("utf-16-le"), {}, "line 41 is not UTF-8 text"),
+        ("a\nb".encode("utf-16")[:-1], {"encoding": "utf-16"}, "line 2 is not UTF-16 text"),
+        ("a\n".encode("utf-16-le"), {"encoding": "utf-16"}, "utf-16-le if it has no byte order"),
+        ("5 €\n".encode("utf-16"), {"encoding": "cp1252"}, "line 1 is not CP1252 text"),
+        ("5 €\n".encode("utf-8-sig"), {"encoding": "cp1252"}, "omit --encoding"),
     ],
 )
 def test_a_bad_line_is_named(data, layout, message):
@@ -106,9 +114,10 @@ def test_a_bad_line_is_named(data, layout, message):
 def test_joined_windows_files_put_no_byte_order_mark_into_a_key(encoding, piece):
     files = ["ines:gold\r\n", "", "ines:\r\n", ""]
     data = b"".join(text.encode(encoding) for text in files)
-    records = parse(data, piece=piece, max_bytes=8, key_separator=b":", tombstones=True)
+    options = {"piece": piece, "encoding": encoding.removesuffix("-sig")}
+    records = parse(data, max_bytes=8, key_separator=b":", tombstones=True, **options)
     assert records == [(1, b"ines", b"gold"), (2, b"ines", None)]
-    assert values(data, piece=piece) == [b"ines:gold", b"ines:"]
+    assert values(data, **options) == [b"ines:gold", b"ines:"]
 
 
 def test_raw_lines_keep_their_byte_order_marks():

@@ -25,7 +25,7 @@ def test_a_file_of_the_java_tools_configures_librdkafka(tmp_path, tls_authority)
             username="alice" password="pä ss#";
         client.id=saved
     """
-    file.write_text(text, encoding="utf-16", newline="\r\n")
+    file.write_text(text, encoding="utf-8-sig", newline="\r\n")
     settings = ClientSettings.read(None, file, ["client.id=typed"])
     assert settings.bootstrap == (("a", 1), ("::1", 2))
     assert settings.tuning == {"client.id": "typed"}

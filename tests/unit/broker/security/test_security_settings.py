@@ -91,7 +91,7 @@ def test_the_first_matching_rule_names_the_principal(subject, principal):
 
 def test_a_users_file_saved_on_windows(tmp_path):
     (tmp_path / "users").write_text(
-        "# users\r\n a = x=\u00e9 \r\n\r\nb=y\\\\z\r\n", encoding="utf-16"
+        "# users\r\n a = x=\u00e9 \r\n\r\nb=y\\\\z\r\n", encoding="utf-8-sig"
     )
     assert read_users(tmp_path / "users") == {"a": "x=\u00e9", "b": "y\\z"}
 

@@ -8,7 +8,7 @@ from aquifer_rpc.auth.tokens import TokenFile
 
 TOKEN = "secret/0123456789+abcdef=="
 ALICE = Principal(name="alice", role=Role.VIEWER)
-ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "cp1252"]
+ENCODINGS = ["utf-8", "utf-8-sig"]
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from aquifer_core.text.escaping import shortened
 
 from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.kafka.failures import extended
-from aquifer_admin.kafka.lines import RAW, LineFormat, LineParser
+from aquifer_admin.kafka.lines import RAW, UTF_8, LineFormat, LineParser
 from aquifer_admin.kafka.producing import DEFAULT_BATCH_BYTES, Sender
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output.documents import Document
@@ -95,7 +95,7 @@ async def produce(
         str | None,
         typer.Option(
             metavar="NAME",
-            help=f"Such as cp1252, or {RAW} to keep the bytes. Default: UTF-8, UTF-16 or UTF-32.",
+            help=f"Such as cp1252 or utf-16, or {RAW} to keep the bytes. Default: UTF-8.",
         ),
     ] = None,
     bootstrap: kafka_options.BootstrapOption = None,
@@ -209,9 +209,11 @@ def _input(name: str, descriptor: int) -> _Input:
     return _Input(name=name, descriptor=descriptor, size_bytes=size_bytes)
 
 
-def _encoding(name: str | None) -> str | None:
-    if name is None or name.lower() in (RAW, "binary"):
-        return name and RAW
+def _encoding(name: str | None) -> str:
+    if name is None:
+        return UTF_8
+    if name.lower() in (RAW, "binary"):
+        return RAW
     try:
         "text".encode(name)
     except (LookupError, ValueError):

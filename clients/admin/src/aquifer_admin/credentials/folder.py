@@ -10,7 +10,7 @@ from datetime import datetime
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from aquifer_core.config.text import parse_edited_json
+from aquifer_core.config.text import NotUtf8Error, parse_edited_json
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.redaction import quotable
 
@@ -128,6 +128,8 @@ def _read_record(folder: Path) -> tuple[Hosts, PurePosixPath]:
         saved = parse_edited_json(record.read_bytes())
         lists = {part: [",".join(saved[part])] if saved[part] != [] else [] for part in Part}
         return Hosts.parse(lists), parse_path(saved["path"])
+    except NotUtf8Error as error:
+        raise InvalidConfigurationError(f"{record}: {error}") from None
     except (ValueError, TypeError, KeyError, AttributeError, UsageError):
         raise InvalidConfigurationError(f"{record} is damaged; restore it") from None
 

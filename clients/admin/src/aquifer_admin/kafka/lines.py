@@ -4,13 +4,15 @@ import codecs
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final, TypeAlias
-
-from aquifer_core.text.encoding import Utf8Stream
+from typing import Final, TypeAlias, cast
 
 RAW: Final = "raw"
+UTF_8: Final = "utf-8"
 
 _MARKS: Final = re.compile(b"^(?:%s)+" % codecs.BOM_UTF8)
+# Text has no NUL, so a decoder puts one in place of invalid bytes, and one search finds the line of either.
+_AS_NUL: Final = "aquifer.nul"
+codecs.register_error(_AS_NUL, lambda error: ("\0", cast("UnicodeDecodeError", error).end))
 
 Line: TypeAlias = tuple[int, bytes | None, bytes | None]
 """The line's number, the key and the value."""
@@ -21,13 +23,13 @@ class LineFormat:
     """How lines become records.
 
     Attributes:
-        encoding: Python's name of a codec, `RAW` to keep the bytes, or None to detect UTF-8, -16 and -32.
+        encoding: Python's name of a codec, or `RAW` to keep the bytes.
         key: the key of every record.
         key_separator: ends the key, with which each line starts.
         tombstones: an empty value becomes null.
     """
 
-    encoding: str | None = None
+    encoding: str = UTF_8
     key: bytes | None = None
     key_separator: bytes | None = None
     tombstones: bool = False
@@ -47,7 +49,12 @@ class LineParser:
         self.skipped = 0
         self._layout = layout
         self._max_bytes = max_bytes
-        self._text = None if layout.encoding == RAW else Utf8Stream(layout.encoding)
+        self._text = (
+            None
+            if layout.encoding == RAW
+            else codecs.getincrementaldecoder(layout.encoding)(_AS_NUL)
+        )
+        self._first_bytes = b""
         self._pending = bytearray()
         self._number = 0
         self._line_end = b"\n"
@@ -60,7 +67,7 @@ class LineParser:
         """
         final = not data
         if self._text:
-            data = self._text.feed(data, final=final)
+            data = self._as_utf8(self._text, data)
         self._pending += data
         max_length = self._max_bytes + len(self._layout.key_separator or b"") + len(b"\r")
         if self._line_end not in data:
@@ -73,6 +80,10 @@ class LineParser:
         if self._text and codecs.BOM_UTF8 in self._pending:
             # Each of several joined files can start with a byte order mark, even an empty one.
             pieces = [_MARKS.sub(b"", piece) for piece in pieces]
+        if self._text and b"\0" in self._pending:
+            # The lines before it are withheld too, because in UTF-16 they are not what they seem.
+            index = next(index for index, piece in enumerate(pieces) if b"\0" in piece)
+            raise self._not_text(self._number + index + 1)
         *lines, rest = pieces
         self._pending = bytearray(rest)
         if rest and (final or len(rest) > max_length):
@@ -82,6 +93,25 @@ class LineParser:
             if record := self._record(number, line.removesuffix(b"\r") if self._text else line):
                 yield record
 
+    def _as_utf8(self, decoder: codecs.IncrementalDecoder, data: bytes) -> bytes:
+        self._first_bytes = (self._first_bytes + data[:3])[:3]
+        if self._first_bytes == codecs.BOM_UTF8 and not self._layout.encoding.startswith(UTF_8):
+            raise ValueError("line 1 starts with the byte order mark of UTF-8; omit --encoding")
+        try:
+            data = decoder.decode(data, final=not data).encode()
+        except UnicodeError:
+            # The codecs utf-16 and utf-32 raise it if there is no byte order mark.
+            raise self._not_text(self._number + 1) from None
+        # A byte order mark does not count towards the length of an unfinished line.
+        return data if self._pending else _MARKS.sub(b"", data)
+
+    def _not_text(self, number: int) -> ValueError:
+        return ValueError(
+            f"line {number} is not {self._layout.encoding.upper()} text; save the file as UTF-8, name its"
+            " encoding with --encoding (such as cp1252, utf-16, or utf-16-le if it has no byte order mark),"
+            f" or keep the bytes with --encoding {RAW}"
+        )
+
     def _record(self, number: int, line: bytes) -> Line | None:
         key, value, separator = self._layout.key, line, self._layout.key_separator
         if len(line) + len(key or b"") - len(separator or b"") > self._max_bytes:
@@ -89,8 +119,6 @@ class LineParser:
                 f"line {number} is longer than the {self._max_bytes:,} bytes that fit into a record;"
                 " split it, or raise the topic's max.message.bytes"
             )
-        if self._text:
-            _check_text(number, line)
         if separator:
             key, found, value = line.partition(separator)
             if not found and not line.strip():
@@ -101,19 +129,3 @@ class LineParser:
                     f"line {number} has no key separator {separator.decode()!r}; add a key, or change --key-separator"
                 )
         return number, key, None if self._layout.tombstones and not value else value
-
-
-def _check_text(number: int, line: bytes) -> None:
-    # PowerShell has appended to a file in UTF-8.
-    if line.endswith(b"\0\r\0"):
-        raise ValueError(
-            f"line {number} looks like UTF-16, and those before like UTF-8; save the file as UTF-8 text"
-        )
-    if not line.isascii():
-        try:
-            line.decode()
-        except UnicodeDecodeError:
-            raise ValueError(
-                f"line {number} is not valid UTF-8; name its encoding, such as --encoding cp1252,"
-                f" or keep the bytes with --encoding {RAW}"
-            ) from None

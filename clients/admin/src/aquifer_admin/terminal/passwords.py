@@ -1,12 +1,11 @@
 """Reads a new password from a file, standard input or a prompt. No error quotes it, or the file's name, which may be it."""
 
 import getpass
-import re
 import sys
 from typing import Final
 
 import typer
-from aquifer_core.text.encoding import as_utf8
+from aquifer_core.config.text import decode_edited_text
 
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.terminal.prompts import interruptible, is_interactive
@@ -31,7 +30,7 @@ def read_password(file: str | None) -> str:
                 data = opened.read(_MAX_BYTES + 1)
         if len(data) > _MAX_BYTES:
             raise ValueError(f"it has more than {_MAX_BYTES} bytes; give only the password")
-        lines = re.split(r"[\r\n]", as_utf8(data).decode().removesuffix("\x1a"))
+        lines = decode_edited_text(data).split("\n")
         password, *more = [line for line in lines if line.strip()] or [""]
         if more:
             raise ValueError("there are several lines; give only the password")

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -55,16 +54,18 @@ def _with_stores(rest: dict[str, str]) -> dict[str, str]:
     trust, identity = stores.Trust.take(rest), stores.Identity.take(rest)
     if os.path.isdir(trust.location):
         raise invalid(stores.TRUSTSTORE, "is a folder, which a link cannot store; name one file")
-    trusted = trust.location and certificates_in_text(stores.TRUSTSTORE, _text(trust.location))
-    key_pem = identity.key_pem or _text(identity.key_file)
+    trusted = trust.location and certificates_in_text(
+        stores.TRUSTSTORE, _text(stores.TRUSTSTORE, trust.location)
+    )
+    key_pem = identity.key_pem or _text(stores.KEY_FILE, identity.key_file)
     inlined = {
         stores.CERTIFICATES: trust.pem or trusted,
-        stores.CHAIN: identity.chain_pem or _text(identity.chain_file),
+        stores.CHAIN: identity.chain_pem or _text(stores.KEYSTORE, identity.chain_file),
         stores.KEY: key_pem,
         "ssl.key.password": key_pem and identity.password,
     }
     return rest | {key: value for key, value in inlined.items() if value}
 
 
-def _text(location: str) -> str:
-    return location and Path(location).read_text("latin-1")
+def _text(name: str, location: str) -> str:
+    return location and stores.read_pem(name, location)

@@ -16,6 +16,7 @@ from typing import Any, Final
 from urllib.parse import quote, quote_plus, unquote, urlsplit
 
 from aquifer_core import __version__
+from aquifer_core.config.text import NotUtf8Error, decode_edited_text
 from aquifer_core.errors import ErrorReason, UnauthenticatedError, UnavailableError
 from aquifer_core.text.escaping import shortened
 from aquifer_core.text.redaction import HIDDEN
@@ -154,7 +155,9 @@ def _basic(login: OAuthLogin) -> str:
 def _read(path: Path) -> str:
     try:
         with path.open("rb") as file:
-            return file.read(_MAX_RESPONSE_BYTES).decode("utf-8-sig", "replace").strip()
+            return decode_edited_text(file.read(_MAX_RESPONSE_BYTES)).strip()
+    except NotUtf8Error as error:
+        raise invalid(ENDPOINT, f"cannot be read ({path}: {error})") from None
     except (OSError, ValueError) as error:
         cause = getattr(error, "strerror", error)
         raise invalid(ENDPOINT, f"cannot be read ({cause}); set it to a readable file") from None

@@ -14,6 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import IO, Final, Self
 
+from aquifer_core.config.text import NotUtf8Error, decode_edited_text
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.tls.contexts import new_context
 
@@ -131,6 +132,8 @@ class Identity:
         if chain and not (key or key_file):
             raise invalid(CHAIN, f"needs a key; set {KEY}")
         if store is None and not (chain or key):
+            if key_file:
+                read_pem(KEY_FILE, key_file)  # OpenSSL's error would not mention the encoding.
             return cls(chain_file=location, key_file=key_file or location, password=password)
         from aquifer_client.kafka_tls import conversion  # noqa: PLC0415
 
@@ -139,9 +142,9 @@ class Identity:
             chain, key = conversion.identity_in_store(store, store_password, password, seal)
         else:
             chain = conversion.certificates_in_text(
-                CHAIN if chain else KEYSTORE, chain or _read(KEYSTORE, location).decode("latin-1")
+                CHAIN if chain else KEYSTORE, chain or read_pem(KEYSTORE, location)
             )
-            text = key or _read(KEY_FILE, key_file).decode("latin-1")
+            text = key or read_pem(KEY_FILE, key_file)
             key = conversion.key_in_text(KEY if key else KEY_FILE, text, password, seal)
         return cls(chain_pem=chain, key_pem=key, password=seal)
 
@@ -190,7 +193,19 @@ def _binary_store(unused: dict[str, str], store: str, location: str) -> bytes | 
             f"is a JCEKS store; convert it with `keytool -importkeystore -srckeystore {shlex.quote(location)}"
             f" -srcstoretype JCEKS -destkeystore {store}.p12 -deststoretype PKCS12`",
         )
-    return None if b"-----BEGIN " in data else data
+    # Without its NULs, PEM in UTF-16 gets the error about its encoding, and not one about a damaged store.
+    if b"-----BEGIN " not in data.replace(b"\0", b""):
+        return data
+    read_pem(name, location)
+    return None
+
+
+def read_pem(name: str, location: str) -> str:
+    """The text of the PEM file that the property `name` gives."""
+    try:
+        return decode_edited_text(_read(name, location))
+    except NotUtf8Error as error:
+        raise invalid(name, f"cannot be loaded ({location}: {error})") from None
 
 
 def _read(name: str, location: str) -> bytes:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from aquifer_core.text.encoding import as_utf8
+from aquifer_core.config.text import decode_edited_text
 
 MIB = 1024 * 1024
 _DEFAULT_BYTES = 256 * MIB
@@ -32,7 +32,7 @@ def load_lines(source: Path | None = None) -> list[Line]:
 
     Raises:
         OSError: the file cannot be read.
-        ValueError: it is empty, its UTF-16 or UTF-32 is damaged, or a line is too long for a record.
+        ValueError: it is empty, it is not UTF-8, or a line is too long for a record.
     """
     lines = list(_lines_of(source) if source else _standard_library())
     if not lines:
@@ -75,7 +75,7 @@ def _standard_library() -> Iterator[Line]:
 def _lines_of(file: Path) -> Iterator[Line]:
     name = bytes(Path(*file.parts[-2:]))
     try:
-        data = as_utf8(file.read_bytes())
+        data = decode_edited_text(file.read_bytes()).encode()
     except ValueError as error:
         raise ValueError(f"{file}: {error}") from None
     for number, value in enumerate(data.splitlines(), start=1):

@@ -1,39 +1,35 @@
-"""Decoding of text files that people edit, whichever editor saved them."""
+"""Reads the text files that people edit. They are UTF-8, with or without a byte order mark."""
 
-import codecs
 import json
 import re
 from typing import Any, Final
 
-from aquifer_core.text.encoding import as_utf8
-
-__all__ = ["decode_edited_text", "find_quotes_or_comment", "parse_edited_json"]
+__all__ = ["NotUtf8Error", "decode_edited_text", "find_quotes_or_comment", "parse_edited_json"]
 
 _QUOTES: Final = "\"'\u2018\u2019\u201c\u201d\u201e"
 _TRAILING_COMMENT: Final = re.compile(r"\s(#|;\s*\S|//\s)")
+_LINE_END: Final = re.compile(r"\r\n?")
+# The surrogates stand for invalid bytes. UTF-16 without a byte order mark is valid UTF-8, but has NULs.
+_NOT_TEXT: Final = re.compile("[\0\udc80-\udcff]")
+
+
+class NotUtf8Error(ValueError):
+    """A file is not UTF-8 text. The message has the line and the remedy, and the caller adds the file's name."""
 
 
 def decode_edited_text(data: bytes) -> str:
-    """Returns the text with LF line endings and without byte order marks.
+    """Returns a file's text, with LF line endings.
 
-    Reads UTF-8, UTF-16 and UTF-32. A line that is not valid UTF-8 is read as Latin-1, the encoding
-    of `java.util.Properties`.
+    Joining files on Windows leaves byte order marks inside, and Ctrl-Z at the end. Both are dropped.
 
     Raises:
-        ValueError: The data is not text.
+        NotUtf8Error: The data is not UTF-8, or has a NUL. The message quotes none of it.
     """
-    data = as_utf8(data)
-    lines = []
-    for number, marked in enumerate(data.removesuffix(b"\x1a").splitlines(), start=1):
-        # Concatenated files have byte order marks on later lines too.
-        line = marked.replace(codecs.BOM_UTF8, b"")
-        if b"\0" in line:
-            raise ValueError(f"line {number}: NUL character; save the file as UTF-8 text")
-        try:
-            lines.append(line.decode())
-        except UnicodeDecodeError:
-            lines.append(line.decode("latin-1"))
-    return "".join(f"{line}\n" for line in lines)
+    text = _LINE_END.sub("\n", data.decode("utf-8-sig", "surrogateescape"))
+    if found := _NOT_TEXT.search(text):
+        line = text.count("\n", 0, found.start()) + 1
+        raise NotUtf8Error(f"line {line} is not UTF-8 text; save the file as UTF-8")
+    return text.replace("\ufeff", "").removesuffix("\x1a")
 
 
 def find_quotes_or_comment(value: str) -> str | None:
@@ -47,7 +43,7 @@ def find_quotes_or_comment(value: str) -> str | None:
 
 
 def parse_edited_json(data: bytes) -> Any:
-    """Parses JSON in any encoding that `decode_edited_text` reads.
+    """Parses a JSON file, which `decode_edited_text` decodes.
 
     Raises:
         ValueError: The syntax is invalid (names the line), or a key has two values (names the key).

@@ -1,1 +1,1 @@
-"""Text at the edges of a process: decoding what people saved, and showing what others sent."""
+"""Text at the edges of a process: parsing what people typed, and showing what others sent."""

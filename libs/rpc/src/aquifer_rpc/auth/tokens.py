@@ -41,7 +41,7 @@ def read_lines(path: Path) -> dict[int, str]:
             f"{quotable(str(path))} cannot be read: {error.strerror}; specify a readable file"
         ) from None
     except ValueError as error:
-        raise InvalidConfigurationError(f"{path} is not text: {error}") from None
+        raise InvalidConfigurationError(f"{path}: {error}") from None
     lines = (_COMMENT.sub("", line).strip() for line in text.split("\n"))
     return {number: line for number, line in enumerate(lines, start=1) if line}
 

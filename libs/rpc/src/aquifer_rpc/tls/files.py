@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_core.config.text import NotUtf8Error, decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.redaction import quotable
 from opentelemetry import metrics
@@ -194,8 +195,13 @@ def _bytes(path: Path | None) -> bytes | None:
         data = path.read_bytes()
     except OSError as error:
         raise _unreadable(path, error) from None
-    if b"\0" in data and b"-----BEGIN" not in data:
-        raise _invalid(f"{path} is UTF-16 or binary (DER, JKS, PKCS#12); save it as PEM in UTF-8")
+    try:
+        # The result is not used, because OpenSSL reads the file itself, and gRPC must get the same blocks.
+        decode_edited_text(data)
+    except NotUtf8Error as error:
+        raise _invalid(
+            f"{path}: {error}, or convert it to PEM if it is DER, JKS or PKCS#12"
+        ) from None
     # OpenSSL skips a leading byte order mark, but gRPC's BoringSSL would skip the whole block.
     data = data.removeprefix(codecs.BOM_UTF8)
     for number, line in enumerate(data.split(b"\n"), start=1):

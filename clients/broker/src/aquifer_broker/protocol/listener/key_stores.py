@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from aquifer_core.config.text import decode_edited_text
+from aquifer_core.config.text import NotUtf8Error, decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.tls.files import TlsMaterial, read_pem_files
 
@@ -79,7 +79,9 @@ def _store_password(store: str, value: Callable[[str], Any]) -> str:
     if value(f"ssl.{store}.password"):
         raise _invalid(f"both ssl.{store}.password and {key} are set; remove one")
     try:
-        return decode_edited_text(Path(file).read_bytes()).rstrip("\r\n")
+        return decode_edited_text(Path(file).read_bytes()).rstrip("\n")
+    except NotUtf8Error as error:
+        raise _invalid(f"{key}={file}: {error}") from None
     except (OSError, ValueError):
         raise _invalid(f"{key} cannot be read; set it to a text file") from None
 

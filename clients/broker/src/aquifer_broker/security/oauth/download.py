@@ -10,6 +10,7 @@ import aiohttp
 from aquifer_client.kafka_tls.stores import Trust
 from aquifer_core import __version__
 from aquifer_core.bounds.connections import KEY_SET_BYTES, KEY_SET_READ
+from aquifer_core.config.text import decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.config.oauth import KeySource
@@ -81,4 +82,4 @@ def read_file(path: Path) -> bytes:
     with path.open("rb") as file:
         document = file.read(KEY_SET_BYTES.most + 1)
     KEY_SET_BYTES.check(len(document))
-    return document
+    return decode_edited_text(document).encode()

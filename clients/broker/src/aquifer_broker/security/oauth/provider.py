@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import structlog
 from aquifer_core.bounds.connections import KEY_SET_READ
 from aquifer_core.config.definitions import refusal
+from aquifer_core.config.text import NotUtf8Error
 from aquifer_core.errors import InvalidRequestError, UnavailableError
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -57,6 +58,8 @@ class ProviderKeys:
             refresh_ms = min(refresh_ms, _FILE_REFRESH_MS)
             try:
                 self._use(read_file(source.file))
+            except NotUtf8Error as error:
+                raise refusal(JWKS_URL, source.url, str(error)) from None
             except (OSError, ValueError, InvalidRequestError) as error:
                 raise refusal(JWKS_URL, source.url, f"{error}; give a JSON Web Key Set") from None
         self.loop: Final = SupervisedLoop(

@@ -2,12 +2,12 @@
 
 import base64
 import io
-import json
 import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from aquifer_core.config.text import NotUtf8Error, parse_edited_json
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from google.api_core.exceptions import GoogleAPICallError
@@ -239,7 +239,7 @@ def _credentials(options: GcsOptions) -> Any:
 def _file_credentials(path: Path) -> Any:
     """Reads a credentials file. Errors never quote its content."""
     try:
-        info = json.loads(path.read_bytes())
+        info = parse_edited_json(path.read_bytes())
         if info["type"] == "external_account":
             # Impersonating a service account needs the wider scope.
             scopes = ["https://www.googleapis.com/auth/cloud-platform"]
@@ -247,6 +247,8 @@ def _file_credentials(path: Path) -> Any:
         return ServiceAccountCredentials.from_service_account_info(info, scopes=_SCOPES)
     except OSError as error:
         problem = f"cannot be read: {error.strerror}"
+    except NotUtf8Error as error:
+        raise InvalidConfigurationError(f"{path}: {error}") from None
     except (GoogleAuthError, ValueError, KeyError, TypeError, AttributeError):
         problem = (
             "is neither a service account's key nor a configuration of workload identity federation"

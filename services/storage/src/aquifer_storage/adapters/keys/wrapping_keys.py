@@ -4,10 +4,9 @@ import base64
 import binascii
 import hmac
 from abc import ABC, abstractmethod
-from contextlib import suppress
 from typing import Final
 
-from aquifer_core.config.text import decode_edited_text
+from aquifer_core.config.text import NotUtf8Error, decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
@@ -93,8 +92,12 @@ def parse_wrapping_key(content: bytes, where: str) -> WrappingKey:
     Raises:
         InvalidConfigurationError: it is neither; the message never includes the key.
     """
-    with suppress(ValueError):  # Binary content is rejected below.
+    try:
         content = "\n".join(map(str.strip, decode_edited_text(content).split("\n"))).encode()
+    except NotUtf8Error as error:
+        raise InvalidConfigurationError(
+            f"{where}: {error}, with a PEM key or {_AES_BYTES} bytes in base64"
+        ) from None
     if _PEM in content:
         return RsaWrappingKey(_parse_pem(content, where))
     try:

@@ -10,9 +10,6 @@ import io.grpc.ForwardingClientCall.SimpleForwardingClientCall;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import java.io.IOException;
-import java.io.InputStream;
-import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.regex.Pattern;
@@ -22,9 +19,7 @@ import org.slf4j.LoggerFactory;
 final class BearerToken implements ClientInterceptor {
     private static final Metadata.Key<String> AUTHORIZATION = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
     private static final Pattern TOKEN = Pattern.compile("[A-Za-z0-9._~+/-]{16,1024}={0,2}");
-    private static final Pattern BYTE_ORDER_MARK = Pattern.compile("^(\\xEF\\xBB\\xBF|\\xFF\\xFE|\\xFE\\xFF)");
     private static final Pattern COMMENT = Pattern.compile("(^|\\s)#[^\\r\\n]*");
-    private static final int MAX_FILE_BYTES = 1024 * 1024;
 
     private final Path file;
     private final long intervalNanos;
@@ -70,10 +65,8 @@ final class BearerToken implements ClientInterceptor {
 
     private String read() {
         String setting = Property.TOKEN_FILE.key() + "=" + file;
-        try (InputStream input = Files.newInputStream(file)) {
-            // Tokens are ASCII, so dropping NULs decodes UTF-16.
-            String text = new String(input.readNBytes(MAX_FILE_BYTES), StandardCharsets.ISO_8859_1).replace("\0", "");
-            text = COMMENT.matcher(BYTE_ORDER_MARK.matcher(text).replaceFirst("")).replaceAll("").trim();
+        try {
+            String text = COMMENT.matcher(TextFile.read(Property.TOKEN_FILE, file)).replaceAll("").trim();
             if (!TOKEN.matcher(text).matches()) {
                 throw new SettingsException(setting + " must hold one token of 16 to 1024 letters, digits or ._~+/- without quotes");
             }

@@ -5,8 +5,6 @@ import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
-import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.KeyFactory;
@@ -26,7 +24,7 @@ import java.util.regex.Pattern;
  *
  * @param property that names it.
  * @param path its location.
- * @param text its content; PEM is ASCII, and other bytes are of no interest.
+ * @param text its content.
  */
 record PemFile(Property property, Path path, String text) {
     private static final Pattern BLOCK = Pattern.compile("-----BEGIN ([A-Z0-9 ]+)-----([A-Za-z0-9+/=\\s]*)-----END \\1-----");
@@ -35,13 +33,12 @@ record PemFile(Property property, Path path, String text) {
     /**
      * Reads the file of a property; empty when the property is not set.
      *
-     * @throws SettingsException it cannot be read.
+     * @throws SettingsException it cannot be read, or is not UTF-8 text.
      */
     static Optional<PemFile> read(Settings settings, Property property) {
         return settings.file(property).map(path -> {
             try {
-                // PEM is ASCII, so dropping NULs decodes UTF-16. A byte order mark is outside the blocks.
-                return new PemFile(property, path, Files.readString(path, StandardCharsets.ISO_8859_1).replace("\0", ""));
+                return new PemFile(property, path, TextFile.read(property, path));
             } catch (IOException error) {
                 throw unreadable(property, path, error);
             }

@@ -12,7 +12,6 @@ import java.nio.charset.Charset;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
-import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -24,10 +23,19 @@ class BearerTokenTest {
     Path folder;
 
     @Test
-    void readsFilesFromAnyEditor() throws Exception {
-        for (String charset : List.of("UTF-8", "UTF-16LE", "UTF-16BE")) {
-            Path file = Files.writeString(folder.resolve(charset), "\ufeff# broker\r\n " + TOKEN + " # new\r\n", Charset.forName(charset));
-            assertEquals(TOKEN, new BearerToken(file, Duration.ZERO).current());
+    void readsUtf8WithAByteOrderMark() throws Exception {
+        Path file = Files.writeString(folder.resolve("token"), "\ufeff# \u00e9quipe\r\n\ufeff " + TOKEN + " # new\r\n");
+        assertEquals(TOKEN, new BearerToken(file, Duration.ZERO).current());
+    }
+
+    @Test
+    void refusesOtherEncodings() throws Exception {
+        Map<String, String> comments = Map.of("UTF-16", "", "UTF-16LE", "", "UTF-16BE", "", "ISO-8859-1", " # \u00e9quipe");
+        for (String charset : comments.keySet()) {
+            Path file = Files.writeString(folder.resolve(charset), TOKEN + comments.get(charset), Charset.forName(charset));
+            assertEquals(
+                    "aquifer.token.file=" + file + " is not UTF-8 text; save the file as UTF-8",
+                    assertThrows(SettingsException.class, () -> new BearerToken(file, Duration.ZERO)).getMessage());
         }
     }
 

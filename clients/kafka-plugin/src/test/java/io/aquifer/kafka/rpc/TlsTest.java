@@ -65,12 +65,20 @@ class TlsTest {
     @Test
     void pemFilesMayHaveAByteOrderMark() throws Exception {
         Path ca = Files.writeString(folder.resolve("marked.pem"), "\ufeff" + Files.readString(server.certificate()));
-        Path key = Files.writeString(folder.resolve("utf16.key"), Files.readString(broker.key()), StandardCharsets.UTF_16);
+        Path key = Files.writeString(folder.resolve("marked.key"), "\ufeff" + Files.readString(broker.key()));
         delete(Map.of(
                 "aquifer.tls.ca.file", ca.toString(),
                 "aquifer.tls.certificate.file", broker.certificate().toString(),
                 "aquifer.tls.key.file", key.toString()));
         assertEquals(1, service.calls.size());
+    }
+
+    @Test
+    void aPemFileInUtf16IsRefused() throws Exception {
+        Path ca = Files.writeString(folder.resolve("utf16.pem"), Files.readString(server.certificate()), StandardCharsets.UTF_16LE);
+        assertEquals(
+                "aquifer.tls.ca.file=" + ca + " is not UTF-8 text; save the file as UTF-8",
+                assertThrows(ConfigException.class, () -> delete(Map.of("aquifer.tls.ca.file", ca.toString()))).getMessage());
     }
 
     @Test
