@@ -15,7 +15,6 @@ import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Subject;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.MethodDescriptor;
-import io.grpc.Status.Code;
 import io.grpc.stub.ClientCalls;
 import java.util.ArrayList;
 import java.util.List;
@@ -81,7 +80,7 @@ final class DeletionCalls {
     /**
      * Records the end of the deletion of one or more segments of a partition, all or none.
      *
-     * @return false if they must be sent one by one, because one is refused or the service is of release 0.4.0 or earlier.
+     * @return false if they must be sent one by one, because one is refused.
      */
     boolean finish(List<RemoteLogSegmentMetadata> segments, Deletion cause) throws RpcException {
         return record(segments, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED, cause, OptionalInt.empty(), () -> true);
@@ -117,15 +116,8 @@ final class DeletionCalls {
     }
 
     private boolean sendBulk(Operation operation, RecordSegmentDeletionsRequest request, BooleanSupplier maySend) throws RpcException {
-        try {
-            return send(operation, RemoteLogMetadataServiceGrpc.getRecordSegmentDeletionsMethod(), request, maySend)
-                    .filter(RecordSegmentDeletionsResponse::getIsRecorded).isPresent();
-        } catch (RpcException error) {
-            if (error.code() == Code.UNIMPLEMENTED) {
-                return false;
-            }
-            throw error;
-        }
+        return send(operation, RemoteLogMetadataServiceGrpc.getRecordSegmentDeletionsMethod(), request, maySend)
+                .filter(RecordSegmentDeletionsResponse::getIsRecorded).isPresent();
     }
 
     private <Q, A> Optional<A> send(Operation operation, MethodDescriptor<Q, A> method, Q request, BooleanSupplier maySend) throws RpcException {

@@ -62,7 +62,7 @@ final class PartitionDeletions implements AutoCloseable {
     private static final long DISABLING_WAIT_MS = 200;
     private static final int PARTITIONS_AT_ONCE = 48;
 
-    /** One entry of the spool. Only disabled tiering has a leader epoch, and not in an entry of release 0.4.0. */
+    /** One entry of the spool. Only disabled tiering has a leader epoch. Stored by 0.4.0: such an entry without it. */
     private record Wish(TopicIdPartition partition, Deletion cause, long timestampMs, OptionalInt leaderEpoch) {
         static Wish parse(String entry) {
             String[] words = entry.split(" ");

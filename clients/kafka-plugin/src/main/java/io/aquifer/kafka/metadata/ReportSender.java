@@ -11,7 +11,6 @@ import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedTopic;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
-import io.grpc.Status.Code;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
@@ -63,16 +62,8 @@ final class ReportSender {
         }
         var unchanged = ReportKafkaBrokerUnchangedRequest.newBuilder().setClusterId(report.getClusterId()).setBrokerId(report.getBrokerId())
                 .setRevision(revision);
-        try {
-            return caller.unaryWithFreshRequests(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerUnchangedMethod(),
-                    () -> unchanged.setRestedMs(takeRestedMs()).build()).getIsKnown() ? revision : 0;
-        } catch (RpcException error) {
-            // A replica of the service that is still release 0.4.0.
-            if (error.code() == Code.UNIMPLEMENTED) {
-                return 0;
-            }
-            throw error;
-        }
+        return caller.unaryWithFreshRequests(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerUnchangedMethod(),
+                () -> unchanged.setRestedMs(takeRestedMs()).build()).getIsKnown() ? revision : 0;
     }
 
     private long sendReport(Operation operation, ReportKafkaBrokerRequest request) throws RpcException {

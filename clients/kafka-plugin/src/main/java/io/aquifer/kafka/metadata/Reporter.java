@@ -23,7 +23,6 @@ import io.aquifer.kafka.storage.StorageLink;
 import io.aquifer.kafka.telemetry.Failures;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
-import io.grpc.Status.Code;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -136,13 +135,13 @@ final class Reporter implements AutoCloseable {
                 finalStarts.reported(led);
             } catch (RpcException error) {
                 failedNanos = System.nanoTime();
-                // The watch logs an outage, and an older service takes no reports.
-                if (!error.isEndpointDown() && error.code() != Code.UNIMPLEMENTED) {
+                // The watch logs an outage.
+                if (!error.isEndpointDown()) {
                     throw operation.failed(error);
                 }
                 operation.failed(error);
                 worker.wake();
-                rest = error.isEndpointDown() ? MIN_PAUSE : INTERVAL;
+                rest = MIN_PAUSE;
             }
         }
         TimeUnit.NANOSECONDS.sleep(rest.toNanos());

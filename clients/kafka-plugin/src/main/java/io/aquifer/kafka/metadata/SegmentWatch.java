@@ -34,8 +34,6 @@ final class SegmentWatch {
     private static final long FIRST_BACKOFF_MS = 100;
     /** A third of the silence after which the service ends a stream. */
     private static final long HEARTBEAT_MS = 10_000;
-    private static final String TOO_OLD = "the metadata service is older than this plugin, which needs 0.5.0 or later."
-            + " Upgrade the services first, or go back to the previous jar";
 
     /** Why the watch has been failing since a time. */
     record Failure(String text, long sinceNanos) {
@@ -281,7 +279,7 @@ final class SegmentWatch {
                 reopen(backoffMs(++failuresInRow));
                 return;
             }
-            failed(endpoint + ": " + (error.code() == Status.Code.UNIMPLEMENTED ? TOO_OLD : Failures.textOf(error)), error.isEndpointDown());
+            failed(endpoint + ": " + Failures.textOf(error), error.isEndpointDown());
         }
 
         private void laterIfCurrent(long delayMs, Runnable task) {

@@ -5,7 +5,6 @@ import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ClaimKafkaTopicsRequest
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
-import io.grpc.Status.Code;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Optional;
@@ -67,17 +66,9 @@ final class TopicClaims {
     private Map<Uuid, String> claim(Operation operation, Caller through, Set<Uuid> topicIds) throws RpcException {
         String own = clusterId.orElseThrow();
         var request = ClaimKafkaTopicsRequest.newBuilder().setClusterId(own).addAllTopicIds(topicIds.stream().map(Uuid::toString).toList());
-        Map<Uuid, String> found = new ConcurrentHashMap<>();
-        try {
-            Map<String, String> others = through.unary(operation, null, KafkaClusterServiceGrpc.getClaimKafkaTopicsMethod(), request.build())
-                    .getOtherOwnersMap();
-            topicIds.forEach(each -> found.put(each, others.getOrDefault(each.toString(), own)));
-        } catch (RpcException error) {
-            if (error.code() != Code.UNIMPLEMENTED) {
-                throw error;
-            }
-            topicIds.forEach(each -> found.put(each, owners.getOrDefault(each, own)));
-        }
+        Map<String, String> others = through.unary(operation, null, KafkaClusterServiceGrpc.getClaimKafkaTopicsMethod(), request.build())
+                .getOtherOwnersMap();
+        Map<Uuid, String> found = topicIds.stream().collect(Collectors.toMap(each -> each, each -> others.getOrDefault(each.toString(), own)));
         owners.putAll(found);
         return found;
     }

@@ -10,7 +10,6 @@ import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.storage.StorageLink;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
-import io.grpc.Status.Code;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -120,11 +119,8 @@ final class TransactionIndexChecks implements AutoCloseable {
                 }
                 caller.unary(operation, null, KafkaClusterServiceGrpc.getRecordEmptyTransactionIndexesMethod(), request.build());
             } catch (RpcException error) {
-                // An older service lacks the call.
-                if (error.code() != Code.UNIMPLEMENTED) {
-                    LoggerFactory.getLogger(TransactionIndexChecks.class)
-                            .debug("Segments without a transaction index were not recorded: {}", operation.failed(error).getMessage());
-                }
+                LoggerFactory.getLogger(TransactionIndexChecks.class)
+                        .debug("Segments without a transaction index were not recorded: {}", operation.failed(error).getMessage());
             }
         }
     }

@@ -37,7 +37,7 @@ public final class JmxBean implements DynamicMBean, AutoCloseable {
         try {
             ManagementFactory.getPlatformMBeanServer().invoke(new ObjectName(nameOf(type, brokerId)), SHARE, new Object[] {found}, null);
         } catch (JMException | JMRuntimeException error) {
-            // There is no such manager, or it is of a release that shares nothing.
+            // There is no such manager.
         }
         return Optional.ofNullable(found[0]);
     }

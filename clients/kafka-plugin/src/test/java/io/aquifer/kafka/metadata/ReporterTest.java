@@ -100,12 +100,12 @@ class ReporterTest {
     }
 
     @Test
-    void serviceThatIsTooOldIsReportedUntilTheWatchWorks() throws Exception {
-        service.refuseStreams(Status.UNIMPLEMENTED);
+    void refusalIsReportedUntilTheWatchWorks() throws Exception {
+        service.refuseStreams(Status.PERMISSION_DENIED.withDescription("no such role"));
         try (GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {
             manager.configure(Map.of("aquifer.metadata.endpoints", service.address(), "cluster.id", "own", "broker.id", "1"));
             manager.onPartitionLeadershipChanges(Set.of(partition), Set.of());
-            Eventually.eventually("the failure is reported", () -> reports.last.getWatchError().contains("Upgrade the services first"));
+            Eventually.eventually("the failure is reported", () -> reports.last.getWatchError().contains("no such role"));
             service.refuseStreams(null);
             Eventually.eventually("the partition is ready", () -> manager.isReady(partition));
             manager.onPartitionLeadershipChanges(Set.of(partition), Set.of());
