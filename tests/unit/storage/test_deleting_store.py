@@ -40,7 +40,8 @@ async def test_many_deletions_share_requests_although_connections_are_free():
         assert all(places[manifest] < places[log] for manifest, log in objects)
         return len(store.requests)
 
-    assert await delete(10) == 20
+    assert await delete(1) == 2
+    assert await delete(10) <= 20
     assert not deleting.gather_s()
     assert await delete(96) <= 20
     assert deleting.gather_s()

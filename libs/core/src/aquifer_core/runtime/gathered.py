@@ -8,9 +8,10 @@ started after its request was submitted.
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-__all__ = ["GatheredQuestions", "RequestBatcher"]
+__all__ = ["RequestBatcher"]
 
 Q = TypeVar("Q")
 A = TypeVar("A")
@@ -37,6 +38,8 @@ class RequestBatcher(Generic[Q, A]):
         most_at_once: int = 1,
         most_together: int,
         is_of_one: Callable[[Exception], bool] = lambda _: False,
+        slot: Callable[[], AbstractAsyncContextManager[object]] | None = None,
+        gather_s: Callable[[], float] = lambda: 0,
     ) -> None:
         """Configures the batcher.
 
@@ -46,11 +49,16 @@ class RequestBatcher(Generic[Q, A]):
             most_together: maximum batch size, at least 1.
             is_of_one: whether an error may be caused by a single request. If so, the batch is bisected to
                 isolate it; any other error fails the whole batch, as all do by default.
+            slot: a limit that the calls share with other work, in place of `most_at_once`. A batch stays open
+                while it waits for a slot, and `ask` runs inside the slot.
+            gather_s: returns how long a batch that is not full waits for more requests.
         """
         self._ask = ask
         self._max_calls = most_at_once
         self._max_batch_size = most_together
         self._may_be_of_one_request = is_of_one
+        self._slot = slot
+        self._gather_s = gather_s
         self._leaders = 0
         self._recent_batch_size = 0
         self._waiting: deque[tuple[Q, _Turn]] = deque()
@@ -63,8 +71,11 @@ class RequestBatcher(Generic[Q, A]):
             answered: Any = await self._turn(question)
             if answered is not _LEAD:
                 return answered  # type: ignore[no-any-return]
+        if self._slot is not None:
+            return await self._lead_in_slot(question, self._slot)
         try:
-            return await self._lead(question)
+            await self._wait_for_more()
+            return await self._send(question, self._group())
         finally:
             self._hand_over()
 
@@ -80,9 +91,26 @@ class RequestBatcher(Generic[Q, A]):
                 self._hand_over()
             raise
 
-    async def _lead(self, question: Q) -> A:
-        await self._wait_for_more()
-        group = self._group()
+    async def _lead_in_slot(
+        self, question: Q, slot: Callable[[], AbstractAsyncContextManager[object]]
+    ) -> A:
+        """Leads only until it has a slot, so that the next batch can gather during the call."""
+        async with AsyncExitStack() as stack:
+            try:
+                await self._wait_for_more()
+                await stack.enter_async_context(slot())
+                group = self._group()
+            finally:
+                self._hand_over()
+            try:
+                return await self._send(question, group)
+            finally:
+                # A cancellation puts the rest of the batch back, possibly when nobody leads.
+                if not self._leaders:
+                    self._leaders += 1
+                    self._hand_over()
+
+    async def _send(self, question: Q, group: Sequence[tuple[Q, _Turn]]) -> A:
         self._recent_batch_size = max(len(group), self._recent_batch_size // 2)
         if not group:
             return (await self._ask([question]))[0]
@@ -98,6 +126,8 @@ class RequestBatcher(Generic[Q, A]):
 
     async def _wait_for_more(self) -> None:
         """Wait for more requests: longer after large batches, one iteration after a lone request."""
+        if len(self._waiting) < self._max_batch_size - 1 and (gather_s := self._gather_s()):
+            await asyncio.sleep(gather_s)
         idle_left = max_idle = 1 + min(self._recent_batch_size, _MAX_IDLE_ITERATIONS)
         for _ in range(_MAX_ITERATIONS):
             waiting = len(self._waiting)
@@ -144,7 +174,3 @@ class RequestBatcher(Generic[Q, A]):
                 turn.set_result(_LEAD)
                 return
         self._leaders -= 1
-
-
-GatheredQuestions = RequestBatcher
-"""Alias kept for compatibility."""

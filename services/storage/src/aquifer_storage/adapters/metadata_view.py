@@ -1,7 +1,7 @@
 """The metadata service over gRPC."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import asdict
 from typing import Final
@@ -21,10 +21,10 @@ from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.cluster_metadata.trash import Disposal
 from aquifer_core.cluster_metadata.wal import WalFileId
-from aquifer_core.concurrency.batcher import Batcher
 from aquifer_core.errors import ConcurrentUpdateError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.journal.logs import wal_namespace
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc import convert
@@ -53,8 +53,11 @@ class GrpcMetadataView:
         self._recovery = ClusterRecoveryServiceStub(channel)
         self._log = RemoteLogMetadataServiceStub(channel)
         asking = asyncio.Lock()
-        self._disposals = Batcher(
-            self._ask_disposals, lambda: asking, max_items=_MAX_DISPOSALS, gather_s=gather_s
+        self._disposals = RequestBatcher(
+            self._ask_disposals,
+            most_together=_MAX_DISPOSALS,
+            slot=lambda: asking,
+            gather_s=gather_s,
         )
 
     async def kept_starts(self) -> AsyncIterator[tuple[str, bytes]]:
@@ -122,11 +125,9 @@ class GrpcMetadataView:
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
         """Keeps nothing if the metadata service predates the trash. Concurrent calls share requests."""
-        return await self._disposals.submit(segment_id)
+        return await self._disposals.answer(segment_id)
 
-    async def _ask_disposals(
-        self, segment_ids: Sequence[RemoteLogSegmentId]
-    ) -> Mapping[RemoteLogSegmentId, Disposal]:
+    async def _ask_disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
         request = trash_pb.GetDisposalsRequest(
             segment_ids=map(convert.segment_id_to_pb, segment_ids)
         )
@@ -134,17 +135,17 @@ class GrpcMetadataView:
             response = await call_unary(
                 self._trash.GetDisposals, request, deadline_s=_OWNER_DEADLINE_S
             )
-            return {
-                segment_id: Disposal(
+            return [
+                Disposal(
                     keep_ms=disposal.keep_ms,
                     reason=disposal.reason,
                     cluster_id=disposal.cluster_id,
                     grace_ms=disposal.grace_ms,
                     is_topic_erased=disposal.is_topic_erased,
                 )
-                for segment_id, disposal in zip(segment_ids, response.disposals, strict=True)
-            }
-        return dict.fromkeys(segment_ids, Disposal())
+                for _, disposal in zip(segment_ids, response.disposals, strict=True)
+            ]
+        return [Disposal()] * len(segment_ids)
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
         response = await call_unary(self._store.SampleSegments, pb.SampleSegmentsRequest())

@@ -1,11 +1,11 @@
 """The object store as the deletion of segments sees it."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-from aquifer_core.concurrency.batcher import Batcher
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimit, WorkLimits
@@ -38,8 +38,11 @@ class DeletingStore(LimitedObjectStore):
         share.apply({Work.DELETE: WorkLimit(concurrency=max_requests)})
         super().__init__(LimitedObjectStore(objects, limits, Work.DELETE), share, Work.DELETE)
         self._deleter = deleter
-        self._batches = Batcher(
-            self._send, self._gate.request, max_items=deleter.bulk_keys, gather_s=self.gather_s
+        self._batches = RequestBatcher(
+            self._send,
+            most_together=deleter.bulk_keys,
+            slot=self._gate.request,
+            gather_s=self.gather_s,
         )
         self._clock = clock
         self._callers = 0
@@ -59,15 +62,16 @@ class DeletingStore(LimitedObjectStore):
             self._busy_until_s = self._clock.monotonic_s() + _BUSY_FOR_S
         try:
             for key in keys:
-                if not await self._batches.submit(key):
+                if not await self._batches.answer(key):
                     await super().delete([key])
         finally:
             self._callers -= 1
 
-    async def _send(self, keys: Sequence[str]) -> Mapping[str, bool]:
+    async def _send(self, keys: Sequence[str]) -> list[bool]:
         """Returns whether each object is gone."""
-        if len(keys) == 1:
-            await self._objects.delete(keys)
-            return dict.fromkeys(keys, True)
-        gone = set(await self._deleter.delete_in_bulk(keys))
-        return {key: key in gone for key in keys}
+        distinct = list(dict.fromkeys(keys))
+        if len(distinct) == 1:
+            await self._objects.delete(distinct)
+            return [True] * len(keys)
+        gone = set(await self._deleter.delete_in_bulk(distinct))
+        return [key in gone for key in keys]
