@@ -104,6 +104,7 @@ def test_an_invalid_provided_value_is_shown_as_its_placeholder(file):
         r"listener.name.a.ssl.principal.mapping.rules=RULE:^CN=(\w+)$/$1/",
         r"config.providers.env.param.allowlist.pattern=\w+",
         r"log.dirs=D:\data",
+        r"log.dirs=D:\temp\new",
     ],
 )
 def test_a_backslash_that_would_be_dropped_is_refused(file, line):

@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 from aquifer_admin import cli
 from aquifer_admin.kafka.clients import create_client
+from aquifer_admin.kafka.properties_file import read_properties
 from aquifer_admin.kafka.settings import ClientSettings, Security
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_rpc.settings import TlsClientSettings
@@ -76,7 +77,10 @@ def test_the_tls_options_do_not_replace_stores_in_properties(tls_authority):
         "Tr0ub4dor",
         "Tr0ub4dor=",
         "sasl.password",
-        r'sasl.jaas.config=M required password="Tr0ub4dor\n";',
+        r"ssl.truststore.location=C:\temp\new.pem",
+        r"ssl.truststore.location=C:\certs\ca.pem",
+        r"ssl.truststore.location=C:\users\ca.pem",
+        r"sasl.password=Tr0ub4dor\ud83d",
         'sasl.password="Tr0ub4dor"',
         "sasl.password=Tr0ub4dor # mine",
         r"sasl.password=Tr0ub4dor\x",
@@ -102,6 +106,20 @@ def test_a_line_that_would_be_misread_is_named_and_not_quoted(tmp_path, line):
 def test_the_syntax_of_java(tmp_path, text):
     (file := tmp_path / "client.properties").write_bytes(text.encode())
     assert ClientSettings.read(None, file).tuning == {"client.id": "a b"}
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        (r"sasl.password=a\tb\$\#", "a\tb$#"),
+        (r"sasl.password=\"a\"", '"a"'),
+        (r"ssl.truststore.location=C\:\\temp\\z\u00fcrich.pem", r"C:\temp\zürich.pem"),
+        (r'sasl.jaas.config=M required\n password="a #b";', 'M required\n password="a #b";'),
+    ],
+)
+def test_escapes_mean_what_they_mean_in_java(tmp_path, line, value):
+    (file := tmp_path / "client.properties").write_text(line)
+    assert list(read_properties(file).values()) == [value]
 
 
 def test_the_file_of_a_java_application_starts_librdkafka(tmp_path):

@@ -5,10 +5,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
+from aquifer_core.config.property_mistakes import find_value_mistake
+from aquifer_core.config.text import decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.formats.log_dir.properties import iter_properties
-from aquifer_core.text.backslashes import drops_backslash
+from aquifer_core.formats.log_dir.properties import KeyValue, iter_properties
 from aquifer_core.text.redaction import HIDDEN, quotable
 from aquifer_rpc.process.config_providers import ConfigProviders, is_provider_key
 
@@ -69,7 +69,7 @@ def parse_override(text: str) -> tuple[str, str]:
 def _read(path: Path) -> Iterator[tuple[int, str, str]]:
     try:
         for line, entry in iter_properties(decode_edited_text(path.read_bytes())):
-            if problem := _find_mistake(entry.key, entry.value, entry.source):
+            if problem := _find_mistake(entry):
                 raise InvalidConfigurationError(f"{path}: line {line}: {problem}")
             yield line, entry.key, entry.value.strip()
     except (OSError, ValueError) as error:
@@ -90,21 +90,13 @@ def _up_to_secret(key: str) -> str:
     return key[: match.end()] + HIDDEN if match else key
 
 
-def _find_mistake(key: str, value: str, source: str) -> str | None:
+def _find_mistake(entry: KeyValue) -> str | None:
     """Finds valid Java syntax that does not mean what its author intended. Never quotes a value."""
+    key, value = entry.key, entry.value
     if not (is_known_key(key) or is_provider_key(key)):
         written = value.partition("=")[0] if key in ("export", "set") else key
         intended = re.sub(r"""[^!-~]|["']""", "", written).lower()
         if is_known_key(intended):
             return f"key {key!a} would be ignored; start the line with {intended}="
         return None
-    if drops_backslash(key, source):
-        return rf"the value of {key} would lose a backslash; write it as \\"
-    # Escaped characters are deliberate, so hide them.
-    unescaped = re.sub(r"\\.", "_", re.sub(r"\\\n\s*", "", source)).strip()
-    if mistake := find_quotes_or_comment(re.sub(r"^[^=:\s]*\s*[=:]?", "", unescaped)):
-        return (
-            f"the value of {key} {mistake}, which would become part of it; remove the quotes or"
-            " comment, or put a backslash before a character that belongs to the value"
-        )
-    return None
+    return find_value_mistake(entry)

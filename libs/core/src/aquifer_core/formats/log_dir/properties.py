@@ -9,7 +9,7 @@ from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.log_dir.checkpoint import decode_text
 
-__all__ = ["format_properties", "iter_properties", "parse_properties"]
+__all__ = ["KeyValue", "format_properties", "iter_properties", "parse_properties"]
 
 
 def iter_properties(text: str) -> Iterator[tuple[int, KeyValue]]:
