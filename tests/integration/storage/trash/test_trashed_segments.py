@@ -97,7 +97,7 @@ class Store:
     async def copied_by(self, owner):
         """Stores a segment whose manifest names an owner, and returns its keys."""
         storage = self.process()
-        storage.writer.owner = SimpleNamespace(of_topic=lambda _: asyncio.sleep(0, owner))
+        storage.writer._owner = SimpleNamespace(of_topic=lambda _: asyncio.sleep(0, owner))
         return KEYS.of(await copied(storage, builders.segment(partition=PARTITION)))
 
     def remains(self, metadata=None):
