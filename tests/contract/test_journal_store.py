@@ -22,7 +22,6 @@ from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.rounds import Head, Round
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, ShardClaim, ShardReport, StoredLog
 from aquifer_core.journal.stubs import stub, stub_size
-from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.journal import store as sql_store
 from aquifer_metadata.app import running_server
@@ -339,7 +338,7 @@ async def test_changed_producers_are_added_to_the_stored_ones_until_all_are_repl
     assert await store.quiet_logs(0, 1) == [key]
 
 
-async def test_changed_producers_are_safe_from_a_service_of_release_0_4(postgres):
+async def test_changed_producers_continue_a_whole_snapshot(postgres):
     lease, key = await own(postgres), KEYS[0]
     await write(postgres, lease, 1, 1, 1, 1)
 
@@ -355,7 +354,7 @@ async def test_changed_producers_are_safe_from_a_service_of_release_0_4(postgres
     await add(1, 1)
     with pytest.raises(CorruptIndexError):
         decode_producers(column()[0])
-    # It writes whole snapshots, and knows nothing of the other table.
+    # Stored by 0.4.0: only whole snapshots.
     whole = snapshot_with([2], 5).hex()
     postgres.sql(
         f"UPDATE coordinated_log SET producers = decode('{whole}', 'hex') WHERE partition = 0"
@@ -363,13 +362,7 @@ async def test_changed_producers_are_safe_from_a_service_of_release_0_4(postgres
     await add(2, 3)
     assert (await postgres.logs(0, [key]))[0].producers == snapshot_with([2, 3], 5)
 
-    with psycopg.connect(postgres.dsn, autocommit=True) as older:
-        older.execute(LISTEN_OF_0_4)
-        await add(3, 3)
-        older.execute("SELECT 1")
-    assert column() == (snapshot_with([2, 3], 5), 0)
-
-    await add(4, 4)
+    await add(3, 4)
     postgres.sql(
         "DELETE FROM coordinated_log WHERE partition = 0; UPDATE coordinated_log SET partition = 0 WHERE partition = 1"
     )

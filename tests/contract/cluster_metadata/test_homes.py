@@ -56,7 +56,7 @@ async def test_homes_follow_the_brokers_that_support_them(metadata):
     stateless = await register_stateless(metadata)
     assert await shares(metadata) == {1: 3, stateless: 3}
 
-    await register(metadata, 2)  # of an older release
+    await register(metadata, 2)  # without tiering
     [refused] = await metadata.create_topics([coordinated("other")])
     assert "brokers [2] do not support it" in refused.message
     await stop(metadata, stateless)

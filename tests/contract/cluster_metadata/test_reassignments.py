@@ -1,5 +1,6 @@
 """Starting, completing and cancelling reassignments."""
 
+from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.errors import ErrorReason
 from fixtures.broker.cluster_steps import (
     create,
@@ -45,7 +46,7 @@ async def test_a_reassignment_is_cancelled_unless_records_could_be_lost(metadata
 
 async def test_invalid_targets_are_refused_one_by_one(metadata):
     await register(metadata, 1, 2)
-    await register(metadata, 3, features=())
+    await register(metadata, 3, features=(STATELESS_FEATURE,))
     topic = await create(metadata, *[(1,)] * 4)
     targets = [(9,), (2, 2), (3,), (2,), (2,)]
     results = await metadata.reassign({("t", n): each for n, each in enumerate(targets)})

@@ -2,6 +2,7 @@
 
 from aquifer_core.cluster_metadata.topology import (
     NO_LEADER,
+    STATELESS_FEATURE,
     NewPartitions,
     NewTopic,
     PartitionInfo,
@@ -80,7 +81,7 @@ async def test_a_topic_under_a_given_id_waits_for_its_logs_to_be_compared(metada
 
 async def test_invalid_topics_are_refused_one_by_one(metadata):
     await register(metadata, 1, 2)
-    await register(metadata, 3, features=())
+    await register(metadata, 3, features=(STATELESS_FEATURE,))
     cases = [
         (None, {"name": "a.b"}),
         *((ErrorReason.INVALID_TOPIC, {"name": name}) for name in ("a_b", "", "..", "a b")),

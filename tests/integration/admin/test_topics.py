@@ -13,6 +13,7 @@ from aquifer_rpc.convert.cluster import broker_to_pb
 from aquifer_rpc.server.lifecycle import GrpcServer
 from fixtures.broker.cluster_steps import STATELESS_FEATURES, new_process
 from fixtures.closed_port import CLOSED_ADDRESS
+from fixtures.metadata.cluster_calls import CURRENT_FEATURES
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.stack.admin_command import AdminCommand
 
@@ -31,6 +32,7 @@ async def admin(metadata_server: GrpcServer, cluster_stub: Any) -> AdminCommand:
     for broker_id in (1, 2):
         broker = pb.Broker(
             broker_id=broker_id,
+            features=CURRENT_FEATURES,
             incarnation=str(KafkaUuid.random()),
             endpoints=[pb.Endpoint(listener="PLAINTEXT", host=host, port=int(port))],
             log_dirs=[str(KafkaUuid.random())],

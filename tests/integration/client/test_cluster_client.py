@@ -10,6 +10,7 @@ from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
+from fixtures.metadata.cluster_calls import CURRENT_FEATURES
 
 
 @pytest.fixture
@@ -21,6 +22,7 @@ async def client(metadata_server: GrpcServer) -> AsyncIterator[ClusterMetadataCl
 async def _register(stub: Any, broker_id: int) -> None:
     broker = pb.Broker(
         broker_id=broker_id,
+        features=CURRENT_FEATURES,
         incarnation=str(KafkaUuid.random()),
         endpoints=[pb.Endpoint(listener="PLAINTEXT", host="127.0.0.1", port=9092)],
         log_dirs=["a"],

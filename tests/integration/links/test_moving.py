@@ -14,7 +14,6 @@ from fixtures.metadata.cluster_calls import register
 from fixtures.polling import eventually
 from fixtures.stack.console import running_console
 from fixtures.stack.read_replica import EARLIEST
-from grpc.aio import AioRpcError
 from kio.schema.errors import ErrorCode
 
 PROMOTE = "aquifer link promote old"
@@ -338,7 +337,7 @@ async def test_a_login_is_stored_only_sealed_and_needs_no_right_to_change_anythi
 
 
 @pytest.mark.wide
-async def test_links_and_older_brokers_keep_apart_and_no_topic_is_taken_over(linked_pair):
+async def test_a_link_needs_brokers_with_tiering_and_no_topic_is_taken_over(linked_pair):
     pair, target = linked_pair, linked_pair.target
     await pair.create()
     await target.json("aquifer topics create t")
@@ -346,8 +345,6 @@ async def test_links_and_older_brokers_keep_apart_and_no_topic_is_taken_over(lin
         await target.json(f"aquifer link create own --source {pair.bootstrap}")
     outcome = await target.run(f"aquifer link create old --source {pair.source.bootstrap}")
     assert (outcome.code, "its own topic" in outcome.out) == (1, True), outcome
-    with pytest.raises((AquiferError, AioRpcError), match="cannot serve the topics of link"):
-        await register(target.stub, 7)
 
     await target.json("aquifer link delete old")
     assert (await target.topics()).keys() == {"t"}

@@ -1,8 +1,6 @@
 """A linked topic gets its shards when it is promoted."""
 
-import psycopg
 import pytest
-from aquifer_client.journal.store import GrpcJournalStore
 from fixtures.clients.wire_transactions import read_committed
 from fixtures.coordinator.candidates import counted_coordinators
 
@@ -26,16 +24,11 @@ async def test_a_promotion_chooses_the_shards_and_a_rebuild_keeps_them(linked_pa
         await pair.link()
         await pair.until_copied(1)
         await pair.until_copied(0, "early")
-        with psycopg.connect(metadata_dsn, autocommit=True) as connection:
-            connection.execute(
-                "INSERT INTO older_process (caller, release, seen_at)"
-                " VALUES ('a coordinator', '0.4.0', now() + interval '59 seconds')"
-            )
-            await target.json("aquifer link promote old early --clients-stopped")
-            assert len((await GrpcJournalStore(target.channel).describe()).shards) == 1
-            connection.execute("DELETE FROM older_process")
+        await target.json("aquifer link promote old early --clients-stopped")
         await target.json("aquifer link promote old t --clients-stopped")
     assert await target.produce("t", [b"1"]) == [1]
+    chosen = [*await shards_of("early"), *await shards_of("t")]
+    assert len(set(chosen)) > 1
 
     await target.stop(1, "manager", "coordinator", *FURTHER)
     target.lose_disks(1)
@@ -43,6 +36,6 @@ async def test_a_promotion_chooses_the_shards_and_a_rebuild_keeps_them(linked_pa
     await target.json("aquifer metadata rebuild --apply")
     await target.start(1)
 
-    assert (await shards_of("early"), await shards_of("t")) == ([0, 0], [1])
+    assert [*await shards_of("early"), *await shards_of("t")] == chosen
     assert await target.produce("t", [b"2"]) == [2]
     assert await read_committed(pair.bootstrap, "t") == [b"0", b"1", b"2"]

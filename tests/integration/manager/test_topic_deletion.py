@@ -25,6 +25,7 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.manager.segments import Segment, batch, put
+from fixtures.metadata.cluster_calls import CURRENT_FEATURES
 from fixtures.polling import eventually
 
 TOPIC = "events"
@@ -98,6 +99,7 @@ async def world(
 ) -> AsyncIterator[World]:
     broker = pb.Broker(
         broker_id=1,
+        features=CURRENT_FEATURES,
         incarnation=str(KafkaUuid.random()),
         endpoints=[pb.Endpoint(listener="PLAINTEXT", host="127.0.0.1", port=9092)],
         log_dirs=["a"],

@@ -17,20 +17,7 @@ UNSTORABLE = [
         "CommitOffsets",
         pb.CommitOffsetsRequest(group_id=LONG, offsets=[pb.GroupOffset(topic="t")]),
     ),
-    (
-        "PutTransactionState",
-        pb.PutTransactionStateRequest(state=pb.TransactionState(transactional_id=LONG)),
-    ),
     ("DeleteTopics", pb.DeleteTopicsRequest(names=[NUL])),
-    ("GetTransactionState", pb.GetTransactionStateRequest(transactional_id=NUL)),
-    (
-        "PutTransactionState",
-        pb.PutTransactionStateRequest(
-            state=pb.TransactionState(
-                transactional_id="t", partitions=[pb.TopicPartition(topic=NUL)]
-            )
-        ),
-    ),
 ]
 
 

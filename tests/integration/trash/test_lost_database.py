@@ -271,7 +271,7 @@ async def test_a_topic_that_is_deleted_before_the_first_manifest_survives_a_rebu
     await cluster.assert_serves("tiered", range(10))
 
 
-async def test_an_older_command_cannot_rebuild_without_the_logs_in_the_trash(cluster):
+async def test_no_caller_can_rebuild_without_the_logs_in_the_trash(cluster):
     await cluster.create("coordinated")
     await cluster.wait_for_manifest(lambda found: found["topics"])
     await trash(cluster, "coordinated")
@@ -282,7 +282,7 @@ async def test_an_older_command_cannot_rebuild_without_the_logs_in_the_trash(clu
         data=cluster.manifests()[-1].read_bytes(),
     )
     async with cluster.session() as session:
-        with pytest.raises(PreconditionError, match="the trash has coordinated topics"):
+        with pytest.raises(PreconditionError, match="trash has coordinated topics"):
             await older.run(session.metadata, dry_run=False)
 
 

@@ -8,7 +8,6 @@ from aquifer_core.cluster_metadata.hand_over import HandOver, SealedLog, latest_
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.topology import (
     CONVERSION_FEATURE,
-    VERIFIED_CONVERSION_FEATURE,
     BrokerInfo,
     PartitionInfo,
     TopicInfo,
@@ -103,7 +102,7 @@ def test_internal_topics_are_refused(fields):
         check_convertible(replace(TOPIC, **fields), [BROKER])
 
 
-def test_an_older_broker_counts_if_it_runs_or_has_a_replica():
+def test_a_broker_without_tiering_counts_if_it_runs_or_has_a_replica():
     older = [
         BrokerInfo(broker_id=broker_id, incarnation="", alive=broker_id == 3)
         for broker_id in (2, 3, 4)
@@ -201,21 +200,6 @@ def test_cancelling_is_neither_proposed_nor_allowed_if_it_may_delete_an_only_cop
     with pytest.raises(InvalidConfigurationError, match="segments of partition 1"):
         check_copies_redundant(now, {0, 1})
     assert "--unset" not in finding(now).remedy
-
-
-def test_a_compacted_topic_waits_while_only_some_of_its_brokers_verify_segments():
-    """The others would trust what an upgraded leader has uploaded without compacting it."""
-    upgraded = replace(BROKER, features=(CONVERSION_FEATURE, VERIFIED_CONVERSION_FEATURE))
-    mixed = situation(Phase.TIERING, brokers=[BROKER, replace(upgraded, broker_id=2)])
-    assert next_phase(mixed).phase is Phase.DRAINING
-    check_convertible(replace(TOPIC, configs={"cleanup.policy": "compact"}), mixed.brokers)
-
-    now = compacted(mixed)
-    assert next_phase(now) == now.conversion
-    assert "brokers [1]" in finding(now).cause
-    for each in (BROKER, upgraded):
-        alike = replace(now, brokers=[each, replace(each, broker_id=2)])
-        assert next_phase(alike).phase is Phase.DRAINING
 
 
 def test_no_refusal_proposes_to_delete_the_segments_of_a_compacted_topic():

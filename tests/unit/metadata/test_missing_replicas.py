@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 from aquifer_core.cluster_metadata.topology import (
-    DIRECTORIES_FEATURE,
     NO_LEADER,
     UNKNOWN_DIRECTORY,
     BrokerInfo,
@@ -14,6 +13,7 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.upgrade.level import ClusterLevel
 from aquifer_metadata.domain.partitions import leadership
 
 LIVE = (1, 2, 3)
@@ -109,8 +109,8 @@ def test_a_log_that_made_room_is_not_awaited():
 
 
 def broker(*log_dirs, is_old=False):
-    features = () if is_old else (DIRECTORIES_FEATURE,)
-    return BrokerInfo(broker_id=1, incarnation="", log_dirs=log_dirs, features=features)
+    level = ClusterLevel.RELEASE_0_7 if is_old else ClusterLevel.RELEASE_0_8
+    return BrokerInfo(broker_id=1, incarnation="", log_dirs=log_dirs, level=level)
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import grpc
 import grpc.aio
-from aquifer_core.cluster_metadata.identity import USER_AGENT
 from aquifer_core.errors import InvalidConfigurationError, UnavailableError
-from aquifer_core.journal.shards import SHARDS_USER_AGENT
+from aquifer_core.upgrade import previous_release
+from aquifer_core.upgrade.level import LEVEL_USER_AGENT
 
 from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
 from aquifer_rpc.client.call_record import CallRecord
@@ -285,7 +285,7 @@ def _options(settings: GrpcClientSettings, authority: str | None) -> list[tuple[
         ("grpc.max_reconnect_backoff_ms", int(settings.reconnect_backoff_max_s * 1000)),
         # Retries at two levels multiply; ours honour RetryInfo.
         ("grpc.enable_retries", 0),
-        ("grpc.primary_user_agent", f"{USER_AGENT} {SHARDS_USER_AGENT}"),
+        ("grpc.primary_user_agent", f"{LEVEL_USER_AGENT} {previous_release.USER_AGENT}"),
         ("grpc.use_local_subchannel_pool", int(settings.private_connection)),
     ]
     if settings.tls is not None and settings.tls.server_name is not None:

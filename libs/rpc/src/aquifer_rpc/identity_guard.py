@@ -34,8 +34,8 @@ async def refresh_identity(source: Channel) -> None:
 class IdentityGuard:
     """A `CallGuard` that compares the identity in a request with the service's own.
 
-    It admits callers without an identity, such as releases before 0.4.0. It also admits all until it has learned its own, because reads
-    must outlast an outage of the metadata service.
+    It admits callers without an identity, such as the plugin and users' programs. It also admits all until it has learned its own,
+    because reads must outlast an outage of the metadata service.
 
     Args:
         service: The service's name, for errors.

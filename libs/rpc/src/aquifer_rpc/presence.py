@@ -13,12 +13,12 @@ from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.roster import RUNNING, STOPPED, Callee, Replica
+from aquifer_core.upgrade.level import is_too_old
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.convert.health import replica_from_pb, replica_to_pb
-from aquifer_rpc.errors import if_unimplemented, is_unimplemented
 from aquifer_rpc.process.addresses import own_addresses
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -43,8 +43,13 @@ async def present(
     *,
     name: str = "",
     aliases: Sequence[str] = (),
+    on_too_old: Callable[[AquiferError], None] | None = None,
 ) -> AsyncIterator[None]:
-    """Reports a process while the context is open. Leaving it without an exception reports an orderly stop, which waits up to 2 s."""
+    """Reports a process while the context is open. Leaving it without an exception reports an orderly stop, which waits up to 2 s.
+
+    `on_too_old` gets the refusal if the cluster level is above this release's. A broker needs none, because its claim and its
+    registration are refused too.
+    """
     process_id, addresses = secrets.randbits(63), await own_addresses(address)
     name = name or f"{service} at {addresses[0]}"
     host, known_as = socket.gethostname(), (*addresses, *aliases)
@@ -54,7 +59,12 @@ async def present(
     async def report() -> None:
         lost = peers.unreachable(_UNREACHABLE_S)[:_MAX_CALLEES]
         callees = tuple(Callee(peer.service, peer.address, peer.cause[-100:]) for peer in lost)
-        await send(process_id, own._replace(state=state(), unreachable=callees))
+        try:
+            await send(process_id, own._replace(state=state(), unreachable=callees))
+        except AquiferError as error:
+            if on_too_old is None or not is_too_old(error):
+                raise
+            on_too_old(error)
 
     async with SupervisedLoop("presence", report, interval_s=_INTERVAL_S, backoff_max_s=2.0):
         yield
@@ -70,7 +80,7 @@ async def serving(
     """Runs a service's server, and reports it if there is a metadata service."""
     async with (
         server,
-        present(metadata, service, server.address, peers, server.state)
+        present(metadata, service, server.address, peers, server.state, on_too_old=server.fail)
         if metadata
         else nullcontext(),
     ):
@@ -78,15 +88,13 @@ async def serving(
 
 
 async def known_replicas(metadata: Channel | None) -> list[Replica] | None:
-    """Returns the processes that have reported, or None if the roster cannot be read. Release 0.6.0 or earlier has an empty one."""
+    """Returns the processes that have reported, or None if the roster cannot be read."""
     if metadata is None:
         return []
     method = RosterServiceStub(metadata).DescribeRoster
     try:
         roster = await call_unary(method, DescribeRosterRequest(), deadline_s=_DEADLINE_S)
     except AquiferError as error:
-        if is_unimplemented(error):
-            return []
         logger.warning("roster_not_read", error=str(error))
         return None
     return list(map(replica_from_pb, roster.replicas))
@@ -97,7 +105,6 @@ def _through(metadata: Channel) -> Report:
 
     async def send(process_id: int, replica: Replica) -> None:
         request = ReportProcessRequest(process_id=process_id, replica=replica_to_pb(replica))
-        with if_unimplemented():  # Release 0.6.0 or earlier keeps no roster.
-            await call_unary(method, request, deadline_s=_DEADLINE_S)
+        await call_unary(method, request, deadline_s=_DEADLINE_S)
 
     return send

@@ -108,7 +108,16 @@ async def running_server(
         await enter(ownership)
         await enter(SupervisedLoop("coordinator gauges", Gauges(ownership).record, interval_s=1.0))
         address = _address(settings, server.port)
-        await enter(present(metadata, "coordinator", address, identity.peers, server.state))
+        await enter(
+            present(
+                metadata,
+                "coordinator",
+                address,
+                identity.peers,
+                server.state,
+                on_too_old=server.fail,
+            )
+        )
         yield server
 
 

@@ -70,9 +70,9 @@ from aquifer_metadata.adapters.postgres.cluster.clocks import SqlClockStore
 from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
 from aquifer_metadata.adapters.postgres.cluster.defaults import change_due_defaults
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
+from aquifer_metadata.adapters.postgres.cluster.level import SqlLevelStore
 from aquifer_metadata.adapters.postgres.cluster.metadata_topic import SqlMetadataTopicStore
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
-from aquifer_metadata.adapters.postgres.cluster.older_processes import record_older_processes
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
 from aquifer_metadata.adapters.postgres.cluster.roster import SqlRosterStore
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
@@ -82,8 +82,8 @@ from aquifer_metadata.adapters.postgres.conversion.store import SqlConversionSto
 from aquifer_metadata.adapters.postgres.coordination.group_lag import SqlGroupLagStore
 from aquifer_metadata.adapters.postgres.coordination.group_states import SqlGroupStateStore
 from aquifer_metadata.adapters.postgres.coordination.groups import SqlGroupStore
+from aquifer_metadata.adapters.postgres.coordination.producer_ids import SqlProducerIdStore
 from aquifer_metadata.adapters.postgres.coordination.transaction_log import SqlTransactionLog
-from aquifer_metadata.adapters.postgres.coordination.transactions import SqlTransactionStore
 from aquifer_metadata.adapters.postgres.engine.change_marks import PRUNE_INTERVAL_S, MarkPruner
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
@@ -112,10 +112,10 @@ from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
 from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
-from aquifer_metadata.domain.older_processes import OlderProcesses
 from aquifer_metadata.domain.ports import BrokerStore
 from aquifer_metadata.domain.rollback import RollbackDetector
 from aquifer_metadata.domain.roster.attendance import STORE_INTERVAL_S, Attendance
+from aquifer_metadata.domain.roster.level import LevelKeeper
 from aquifer_metadata.domain.trash import TrashPolicy
 from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
 from aquifer_metadata.servicer.audit_servicer import AuditServicer
@@ -189,7 +189,8 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         signal = await stack.enter_async_context(ChangeSignal(database))
         positions = SqlPositionStore(database.reserved)
         detector = RollbackDetector(positions, SystemClock())
-        older = OlderProcesses(partial(record_older_processes, database))
+        levels = LevelKeeper(SqlLevelStore(database))
+        await levels.start()
         attendance = Attendance(SqlRosterStore(database), SystemClock())
         server = GrpcServer(
             settings.grpc,
@@ -197,8 +198,8 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             zone=settings.zone,
             probes={DATABASE: database.reserved.probe},
             endless_methods=_ENDLESS_METHODS,
-            guard=DatabaseGuard(detector, older),
-            # The Kafka plugin of release 0.4.0 or earlier reopens all its watches at once.
+            guard=DatabaseGuard(detector, levels),
+            # A client that watches each partition on its own reopens all its watches at once.
             max_waiting_calls=2 * REPLICA_WATCHES.most,
         )
         server.add(
@@ -213,10 +214,11 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
                 backoff_max_s=2.0,
                 run_deadline_s=options.statement_timeout_ms / 1000,
             ),
-            SupervisedLoop("older processes", older.flush, interval_s=2.0),
             *_serve_cluster(settings, server, database, signal),
             *_serve_remote_logs(settings, server, database, signal),
-            *_serve_reports(server, database, signal, attendance, _fates(settings, database)),
+            *_serve_reports(
+                server, database, signal, attendance, levels, fates=_fates(settings, database)
+            ),
             _serve_trash(settings, server, database, signal),
             _serve_conversions(server, database, signal),
             _serve_links(settings, server, database, signal),
@@ -293,7 +295,7 @@ def _cluster_stores(
         ),
         clocks=SqlClockStore(database, SystemClock()),
         groups=SqlGroupStore(database),
-        transactions=SqlTransactionStore(database),
+        producer_ids=SqlProducerIdStore(database),
         watch=SqlClusterWatch(
             database,
             signal,
@@ -387,6 +389,8 @@ def _serve_reports(
     database: Database,
     signal: ChangeSignal,
     attendance: Attendance,
+    levels: LevelKeeper,
+    *,
     fates: Fates,
 ) -> list[SupervisedLoop]:
     """Adds the services for Apache Kafka, read replicas and the roster, and returns their loops."""
@@ -402,7 +406,7 @@ def _serve_reports(
     gauges = KafkaGauges(
         kafka.brokers, revisions=clusters.revisions, watch_refusal=partial(_watch_refusal, server)
     )
-    roster = RosterServicer(attendance, gauges)
+    roster = RosterServicer(attendance, gauges, levels)
     server.add(add_RosterServiceServicer_to_server, roster)
     return [
         SupervisedLoop("roster", roster.survey, interval_s=STORE_INTERVAL_S, backoff_max_s=2.0),

@@ -50,7 +50,7 @@ class ClusterSettings(Group):
     default_replication_factor: PositiveInt | None = None
     """Overrides the brokers' `default.replication.factor`. A broker with a disk still applies its own value if that is higher."""
     max_replication_factor: PositiveInt | None = None
-    """Highest replication factor accepted. Leave it unset while 0.1.0 brokers run: above 1 it admits them, though they cannot replicate."""
+    """Highest replication factor accepted."""
     max_partitions_per_topic: PositiveInt = 10_000
     """Maximum number of partitions per topic."""
     wal_epoch_ms: int = Field(default=30_000, ge=100, le=3_600_000)

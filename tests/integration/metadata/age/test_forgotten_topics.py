@@ -3,13 +3,12 @@
 import time
 import uuid
 
-import psycopg
 import pytest
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import DeleteTopicsRequest
 from aquifer_core.cluster_metadata.trash import TRASH_ENABLE
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
-from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.journal.release import LogRelease
 from aquifer_metadata.adapters.postgres.recovery.manifest import read_manifest
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
@@ -103,18 +102,6 @@ async def test_a_topic_that_left_tiering_long_ago_is_remembered_from_its_deletio
     assert not await count(metadata_database, "topic", "deleted_topic")
     assert await forgetting.forget() == 0
     assert (await metadata_database.snapshot(read_manifest)).excluded_topic_ids
-
-
-async def test_nothing_is_forgotten_beside_an_older_service(
-    metadata_database, metadata_dsn, forgetting
-):
-    """Its manifests would have neither the topic's id nor `forgotten_ms`."""
-    await sql(metadata_database, DELETED)
-    with psycopg.connect(metadata_dsn, autocommit=True) as older:
-        older.execute(LISTEN_OF_0_4)
-        assert await forgetting.forget() == 0
-        older.execute("SELECT 1")
-        assert await forgetting.forget() == 1
 
 
 async def test_an_older_services_manifest_does_not_reset_the_time(metadata_database, forgetting):

@@ -6,7 +6,7 @@ from dataclasses import replace
 import psycopg
 import pytest
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction
-from aquifer_core.errors import ConcurrentUpdateError, NotLeaderError, UnavailableError
+from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
 from aquifer_core.journal.rounds import Round
 from aquifer_core.journal.store import Lease
 from aquifer_core.runtime.clock import SystemClock
@@ -46,9 +46,6 @@ SELECT (SELECT xmin FROM journal ORDER BY sequence DESC LIMIT 1) = (SELECT xmin 
 """)
 WAITS_FOR_LOCK = text("""
 SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock')
-""")
-OLD_APPEND = text("""
-UPDATE journal_shard SET head_sequence = head_sequence + 1, head_hash = :hash WHERE shard = 0 AND head_hash = :previous
 """)
 
 
@@ -166,23 +163,6 @@ async def check_rounds_with_positions(database, dsn):
     await database.execute(lost, {"writer": detector.position.writer})
     with pytest.raises(UnavailableError, match="out of date"):
         await journal.append(lease, added.previous, added)
-
-
-async def test_an_older_service_shares_the_head(metadata_database):
-    """DL-57: rule J1."""
-    await initialize_cluster(metadata_database)
-    journal = SqlJournalStore(metadata_database)
-    await metadata_database.write(start_shards)
-    lease, added = await next_round(journal)
-    rival = Round.after(added.previous, lease.term, 2, b"")
-
-    values = {"previous": rival.previous.hash, "hash": rival.head.hash}
-    assert await metadata_database.execute(OLD_APPEND, values) == 1
-    await metadata_database.write(start_shards)
-
-    with pytest.raises(NotLeaderError):
-        await journal.append(lease, added.previous, added)
-    assert [shard.head for shard in (await journal.describe()).shards] == [rival.head]
 
 
 async def test_one_of_many_creations_of_a_transactional_id_succeeds(metadata_database):

@@ -6,7 +6,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.client.calls import call_unary
-from fixtures.metadata.cluster_calls import fence, register
+from fixtures.metadata.cluster_calls import CURRENT_FEATURES, fence, register
 from fixtures.metadata.metadata_service import set_lease_ends
 
 
@@ -56,7 +56,12 @@ async def test_a_claim_excludes_others_until_it_lapses(cluster_stub, metadata_ds
 
 async def test_brokers_without_claims_are_told_apart_by_their_directories(cluster_stub):
     first = await register(cluster_stub, 1)
-    other = pb.Broker(broker_id=1, incarnation=str(KafkaUuid.random()), log_dirs=["empty"])
+    other = pb.Broker(
+        broker_id=1,
+        features=CURRENT_FEATURES,
+        incarnation=str(KafkaUuid.random()),
+        log_dirs=["empty"],
+    )
     with pytest.raises(PreconditionError, match="in use by"):
         await call_unary(cluster_stub.RegisterBroker, pb.RegisterBrokerRequest(broker=other))
     assert (await register(cluster_stub, 1)).broker_epoch > first.broker_epoch

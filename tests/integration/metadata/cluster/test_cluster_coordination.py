@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
+from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import Stub
 
@@ -37,33 +37,3 @@ async def test_offsets_of_a_group_are_stored_read_and_deleted(cluster_stub: Stub
     await call_unary(cluster_stub.DeleteOffsets, delete)
     await call_unary(cluster_stub.DeleteOffsets, delete)
     assert not (await call_unary(cluster_stub.FetchOffsets, asked)).offsets
-
-
-async def test_transaction_states_compare_their_version(cluster_stub: Stub) -> None:
-    state = pb.TransactionState(
-        transactional_id="t",
-        producer_id=7,
-        producer_epoch=1,
-        timeout_ms=60_000,
-        state="Ongoing",
-        partitions=[pb.TopicPartition(topic="orders", partition=3)],
-        start_timestamp_ms=5,
-    )
-
-    async def put(version: int) -> int:
-        state.version = version
-        request = pb.PutTransactionStateRequest(state=state)
-        answer: pb.PutTransactionStateResponse = await call_unary(
-            cluster_stub.PutTransactionState, request
-        )
-        return answer.version
-
-    asked = pb.GetTransactionStateRequest(transactional_id="t")
-    assert not (await call_unary(cluster_stub.GetTransactionState, asked)).HasField("state")
-    assert await put(0) == 1
-    assert await put(1) == 2
-    for version in (0, 1, 5):
-        with pytest.raises(ConcurrentUpdateError):
-            await put(version)
-    state.version = 2
-    assert (await call_unary(cluster_stub.GetTransactionState, asked)).state == state

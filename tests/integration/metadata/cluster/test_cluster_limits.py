@@ -10,7 +10,7 @@ from aquifer_core.bounds.bound import Bound
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.client.calls import call_unary
-from fixtures.metadata.cluster_calls import Stub, create, register, snapshot
+from fixtures.metadata.cluster_calls import CURRENT_FEATURES, Stub, create, register, snapshot
 
 pytestmark = pytest.mark.wide
 
@@ -35,6 +35,7 @@ def alteration(kind: Any, name: str, configs: Any, **fields: Any) -> pb.AlterCon
 
 
 def registration(**fields: Any) -> pb.RegisterBrokerRequest:
+    fields.setdefault("features", CURRENT_FEATURES)
     broker = pb.Broker(broker_id=2, incarnation=str(KafkaUuid.random()), **fields)
     return pb.RegisterBrokerRequest(broker=broker)
 

@@ -12,13 +12,12 @@ from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.cluster_metadata.trash import HIDDEN_TOPICS_FEATURE
-from aquifer_core.errors import RemoteResourceNotFoundError, UnavailableError
+from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState
-from aquifer_metadata.adapters.postgres.cluster.deleted_topics import saved_partitions
 from aquifer_metadata.adapters.postgres.hosted_topics import IS_HIDDEN
 from aquifer_metadata.adapters.postgres.recovery import audit
+from aquifer_metadata.adapters.postgres.recovery.manifest import SAVED_PARTITIONS
 from aquifer_metadata.app import running_server
 from aquifer_metadata.settings import RemoteLogSettings
 from aquifer_rpc import convert
@@ -35,13 +34,12 @@ DAY_MS = 86_400_000
 class Service:
     """A metadata service with the default grace period and one broker."""
 
-    def __init__(self, dsn, channel, rlmm, *, hides):
-        self.dsn, self.rlmm, self.hides = dsn, rlmm, hides
+    def __init__(self, dsn, channel, rlmm):
+        self.dsn, self.rlmm = dsn, rlmm
         self.stub, self.trash = ClusterMetadataServiceStub(channel), TrashServiceStub(channel)
 
     async def register(self, broker_id):
-        features = ["replication", *[HIDDEN_TOPICS_FEATURE] * self.hides]
-        return await register(self.stub, broker_id, features=features)
+        return await register(self.stub, broker_id)
 
     def sql(self, statement):
         with psycopg.connect(self.dsn) as connection:
@@ -65,11 +63,11 @@ class Service:
         request = trash_pb.ReleaseDeletedTopicsRequest(topic_ids=[str(topic_id)])
         await call_unary(self.trash.ReleaseDeletedTopics, request)
 
-    async def reserve(self, name, source="", partitions=0):
-        request = trash_pb.ReserveRestoredTopicRequest(
-            name=name, source_topic_id=str(source), partitions=partitions
-        )
-        return await call_unary(self.trash.ReserveRestoredTopic, request)
+    async def reserve(self, name, source, partitions):
+        restore = {"name": name, "min_partitions": partitions}
+        request = trash_pb.TrashRequest(topic_id=str(source), topic="source", restore=restore)
+        submission = trash_pb.SubmitTrashRequestRequest(request=request)
+        return (await call_unary(self.trash.SubmitTrashRequest, submission)).request.restore.target
 
     async def fate(self, partition):
         request = trash_pb.GetTopicFatesRequest(topic_ids=[str(partition.topic_id)])
@@ -94,20 +92,19 @@ class Service:
     def forget_remote_partitions(self):
         """Leaves them as a rebuild does, which knows only the saved form and the segments of a deleted topic."""
         self.sql(f"""
-            UPDATE deleted_topic t SET partitions = {saved_partitions("isr")} WHERE {IS_HIDDEN};
+            UPDATE deleted_topic t SET partitions = {SAVED_PARTITIONS} WHERE {IS_HIDDEN};
             DELETE FROM topic_partition WHERE topic_id IN (SELECT topic_id FROM deleted_topic);
             UPDATE remote_log_partition SET delete_state = NULL, earliest_log_offset = NULL""")
 
 
-@pytest.fixture(params=["hidden", pytest.param("saved", marks=pytest.mark.wide)])
-async def service(metadata_dsn, request):
-    """Deleted topics are saved instead of hidden if its brokers are of release 0.5.0."""
+@pytest.fixture
+async def service(metadata_dsn):
     remote_log = RemoteLogSettings(final_deletion_topics=re.compile("private-.*"))
     settings = metadata_settings(metadata_dsn).model_copy(update={"remote_log": remote_log})
     async with running_server(settings) as server, connect(f"127.0.0.1:{server.port}") as channel:
         rlmm = GrpcRemoteLogMetadataManager()
         await rlmm.configure({"endpoints": f"127.0.0.1:{server.port}"})
-        made = Service(metadata_dsn, channel, rlmm, hides=request.param == "hidden")
+        made = Service(metadata_dsn, channel, rlmm)
         await made.register(1)
         yield made
         await rlmm.close()
@@ -244,10 +241,8 @@ async def test_brokers_learn_no_fate_during_a_recovery(service):
 
 async def test_a_reservation_is_found_again_and_what_it_got_is_disowned_with_it(service):
     orders = await service.topic(num_partitions=2, configs=TIERED)
-    with pytest.raises(RemoteResourceNotFoundError):
-        await service.reserve("back")
     reserved = await service.reserve("back", orders.topic_id, 1)
-    assert await service.reserve("back") == reserved
+    assert await service.reserve("back", orders.topic_id, 1) == reserved
 
     await service.release(reserved.topic_id)
 
@@ -321,7 +316,7 @@ async def test_a_restored_partition_waits_for_a_dead_broker_unless_a_live_one_ha
     service, has_crashed, log_end
 ):
     """Only a replica of a hidden topic is known to have stayed in sync."""
-    is_elected = service.hides and not has_crashed
+    is_elected = not has_crashed
     lease = await service.register(2)
     orders = await service.topic(num_partitions=2, replication_factor=2)
     await service.delete(orders)

@@ -127,18 +127,6 @@ async def test_a_topic_that_returns_under_its_id_has_no_past(cluster):
     assert await cluster.audit(21, 30, (9, 21)) == [ROSE]
 
 
-async def test_starts_are_taken_on_trust_while_a_broker_of_an_earlier_release_runs(cluster):
-    await cluster.create()
-    await register(cluster.stub, 2)
-    assert await cluster.audit(10, 100) == []
-
-    await fence(cluster.stub, 2)
-    await register(cluster.stub, 2, features=FEATURES)
-
-    assert await cluster.audit(20, 100) == []
-    assert await cluster.audit(21, 100) == [ROSE]
-
-
 async def test_disabling_tiering_gives_up_what_was_copied(cluster, metadata_server):
     await cluster.create(configs={"remote.storage.enable": "true"})
     segments = GrpcRemoteLogMetadataManager()

@@ -1,29 +1,21 @@
-"""New partitions get shards, but only once no process of an earlier release runs."""
+"""New partitions get shards."""
 
 import psycopg
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_client.journal.store import GrpcJournalStore
-from aquifer_core.cluster_metadata.identity import USER_AGENT
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import COORDINATED_FEATURE
-from aquifer_core.journal.shards import SHARDS_FEATURE, SHARDS_USER_AGENT
 from aquifer_core.journal.store import ShardClaim
 from aquifer_core.state import RemotePartitionDeleteState
-from aquifer_metadata.adapters.postgres.cluster.older_processes import (
-    older_process,
-    record_older_processes,
-)
-from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4
 from aquifer_metadata.adapters.postgres.journal.release import release_logs
-from aquifer_metadata.domain.older_processes import OlderProcesses
 from aquifer_rpc.client.calls import call_unary
 from fixtures.conversion import COORDINATED
 from fixtures.metadata.cluster_calls import create, fence, register, snapshot
 
-FEATURES = [COORDINATED_FEATURE, SHARDS_FEATURE]
+FEATURES = [COORDINATED_FEATURE]
 STARTED = RemotePartitionDeleteState.DELETE_PARTITION_STARTED
 TOPIC_ID = str(KafkaUuid.random())
 
@@ -60,9 +52,7 @@ async def test_a_coordinator_that_was_replaced_brings_no_shard(metadata_channel,
     assert await created(stub, "t") == [0] * 4
 
 
-async def test_a_partition_gets_its_shard_once_and_no_older_process_meets_a_second(
-    metadata_channel, metadata_database, metadata_dsn
-):
+async def test_a_partition_gets_its_shard_once(metadata_channel, metadata_dsn):
     stub, journal = ClusterMetadataServiceStub(metadata_channel), GrpcJournalStore(metadata_channel)
 
     await register(stub, 1, features=FEATURES)
@@ -70,21 +60,6 @@ async def test_a_partition_gets_its_shard_once_and_no_older_process_meets_a_seco
     assert await created(stub, "pair") == [0] * 4
 
     await add_coordinators(journal, metadata_dsn, "c")
-    await register(stub, 2, features=[COORDINATED_FEATURE])
-    assert await created(stub, "old-broker") == [0] * 4
-    await fence(stub, 2)
-    with psycopg.connect(metadata_dsn, autocommit=True) as older:
-        older.execute(LISTEN_OF_0_4)
-        assert await created(stub, "old-metadata") == [0] * 4
-        older.execute("SELECT 1")
-    callers = OlderProcesses(lambda seen: record_older_processes(metadata_database, seen))
-    callers.note("ListTaskPauses", f"{USER_AGENT} grpc-python", "ipv4:192.0.2.1:1")
-    await callers.flush()
-    assert await created(stub, "old-manager") == [0] * 4
-    assert await metadata_database.read(older_process) is None  # It knows rewritten segments.
-    execute(metadata_dsn, "DELETE FROM older_process")
-    callers.note("ListTaskPauses", f"{USER_AGENT} {SHARDS_USER_AGENT} grpc-python", "ipv4:a:1")
-    await callers.flush()
     assert len((await journal.describe()).shards) == 1
 
     assert await created(stub, "t") == [1, 2, 1, 2]
@@ -98,10 +73,8 @@ async def test_a_partition_gets_its_shard_once_and_no_older_process_meets_a_seco
     )
     shards = await journal.describe()
     assert all(0 < each.floor <= shards.wal_floor for each in shards.shards[1:])
-    with pytest.raises(InvalidConfigurationError, match="several shards; upgrade it"):
-        await register(stub, 2, features=[COORDINATED_FEATURE])
-    with pytest.raises(InvalidConfigurationError, match="several shards; upgrade it"):
-        await journal.claim("older", "older:1")
+    with pytest.raises(InvalidConfigurationError, match="which shards it wants"):
+        await journal.claim("all", "all:1")
     assert not any(each.owner for each in (await journal.describe()).shards)
 
 
@@ -127,29 +100,3 @@ async def test_a_deleted_topic_returns_to_its_shards_or_not_at_all(
     else:
         assert await shards_of(stub, "t") == [0] * 4
         assert set(await created(stub, "other")) == {1, 2}
-
-
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "UPDATE cluster SET version = version + 1",
-        "UPDATE cluster_recovery SET manifest_sequence = manifest_sequence + 1",
-    ],
-    ids=["change", "export"],
-)
-async def test_the_database_notices_an_older_service_and_refuses_it_beside_a_second_shard(
-    metadata_channel, metadata_dsn, statement
-):
-    """Behind a pooler, a service of 0.4.0 shows only by its writes. Its manifests and restored topics would lack their shards."""
-    stub, journal = ClusterMetadataServiceStub(metadata_channel), GrpcJournalStore(metadata_channel)
-    await register(stub, 1, features=FEATURES)
-    await add_coordinators(journal, metadata_dsn, "a", "b", "c")
-    execute(metadata_dsn, "INSERT INTO cluster_recovery VALUES (1, 1, false, '{}', false, '{}')")
-
-    execute(metadata_dsn, statement)
-    assert await created(stub, "beside") == [0] * 4
-
-    execute(metadata_dsn, "DELETE FROM older_process")
-    assert await created(stub, "after") == [1, 2, 1, 2]
-    with pytest.raises(psycopg.OperationalError, match="several shards; upgrade"):
-        execute(metadata_dsn, statement)

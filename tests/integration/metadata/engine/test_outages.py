@@ -32,6 +32,7 @@ from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from contract.remote_log_metadata.steps import brought_to, changes, found
+from fixtures.metadata.cluster_calls import CURRENT_FEATURES
 from fixtures.metadata.metadata_service import metadata_settings, set_lease_ends
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
@@ -80,7 +81,9 @@ async def proxied(dsn: str) -> AsyncIterator[TcpProxy]:
 
 
 async def register(cluster: Stub, broker_id: int) -> int:
-    broker = pb.Broker(broker_id=broker_id, incarnation=str(KafkaUuid.random()))
+    broker = pb.Broker(
+        broker_id=broker_id, features=CURRENT_FEATURES, incarnation=str(KafkaUuid.random())
+    )
     request = pb.RegisterBrokerRequest(broker=broker)
     answer: pb.RegisterBrokerResponse = await call_unary(cluster.RegisterBroker, request)
     return answer.broker_epoch

@@ -4,20 +4,16 @@ import asyncio
 from dataclasses import replace
 
 import builders
-import grpc
 import psycopg
 import pytest
 from aquifer.common.v1.health_pb2 import Gap
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2 import AcceptGapsRequest, ReviseGapsRequest
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.capabilities.segment_replacement import Replacement
 from aquifer_core.errors import (
-    AquiferError,
     ConcurrentUpdateError,
-    InvalidConfigurationError,
     InvalidRequestError,
     InvalidStateTransitionError,
     OffsetOutOfRangeError,
@@ -34,8 +30,7 @@ from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemote
 from aquifer_rpc.client.calls import call_unary
 from contract.remote_log_metadata.steps import brought_to, found
 from fixtures.faults.wrong_clocks import ShiftedClock
-from fixtures.metadata.cluster_calls import create, fence, register
-from fixtures.polling import eventually
+from fixtures.metadata.cluster_calls import create, register
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 STARTED, FINISHED, DELETING, DELETED = RemoteLogSegmentState
@@ -298,45 +293,6 @@ async def test_a_rebuild_that_adds_an_output_retires_its_inputs_and_continues_it
         stored.segment_id: FINISHED
     }
     assert (await partition.begun(inputs=[stored])).output.generation == 42
-
-
-async def test_nothing_is_replaced_while_a_process_of_an_earlier_release_runs(
-    partition, metadata_server, metadata_dsn
-):
-    await call_unary(
-        partition.stub.Heartbeat,
-        pb.HeartbeatRequest(
-            broker_id=1,
-            broker_epoch=(await register(partition.stub, 1, features=FEATURES)).broker_epoch,
-        ),
-    )
-    async with await psycopg.AsyncConnection.connect(metadata_dsn, autocommit=True) as service:
-        await service.execute('LISTEN "aquifer_metadata_change"')
-        assert "a metadata service" in await partition.obstacle()
-
-    async def is_free():
-        return not await partition.obstacle()
-
-    await eventually(is_free)
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{metadata_server.port}") as channel:
-        with pytest.raises(grpc.aio.AioRpcError):
-            await ClusterMetadataServiceStub(channel).Heartbeat(pb.HeartbeatRequest(broker_id=7))
-    assert "a broker at 127.0.0.1" in await eventually(partition.obstacle)
-    with pytest.raises(PreconditionError, match="finish the upgrade"):
-        await partition.begun()
-    await partition.sql("UPDATE older_process SET seen_at = seen_at - interval '61 s'")
-    await partition.commit(await partition.begun())
-
-
-async def test_a_compacted_topic_and_a_broker_of_an_earlier_release_exclude_each_other(partition):
-    with pytest.raises(InvalidConfigurationError, match="upgrade it"):
-        await register(partition.stub, 2, features=FEATURES[:2])
-    await partition.alter("cleanup.policy", "delete")
-    await register(partition.stub, 2, features=FEATURES[:2])
-    with pytest.raises(AquiferError, match=r"brokers \[2\] cannot serve"):
-        await partition.alter("cleanup.policy", "compact,delete")
-    await fence(partition.stub, 2)
-    await partition.alter("cleanup.policy", "compact,delete")
 
 
 async def test_a_compacted_topic_that_returns_without_its_policy_deletes_nothing(partition):

@@ -21,7 +21,7 @@ def status(monkeypatch):
     monkeypatch.setattr(coordinators, "LEASE_S", 0.003)
     monkeypatch.setattr(coordinators, "_CLAIM_POLL_S", 0.001)
 
-    async def check(addresses, *owned, older="", mirrored=(), head=0, at_first=()):
+    async def check(addresses, *owned, mirrored=(), head=0, at_first=()):
         """`owned` has each shard's owner and load. `at_first` has changes of the last shard, one for each of the first reads."""
         rest = {"term": 1, "head": Head(head), "checkpoint_sequence": 0, "floor": 0}
         infos = tuple(
@@ -33,7 +33,6 @@ def status(monkeypatch):
             addresses=addresses,
             topics_without_log=(),
             impediments={},
-            older_process=older,
         )
 
         async def given(value):
@@ -78,12 +77,6 @@ async def test_a_busy_coordinator_is_told_what_helps(status, addresses, owned, r
     assert remedy in finding.remedy
 
 
-async def test_added_partitions_help_only_after_an_upgrade(status):
-    [finding] = (await status("ab", ("a", 0.8), older="a manager")).findings
-
-    assert "finish the upgrade (a manager is older), then add partitions" in finding.remedy
-
-
 @pytest.mark.parametrize(
     "unclaimed",
     [{"owner": "", "address": "", "term": 0}, {"owner": ""}],
@@ -102,7 +95,6 @@ async def test_a_coordinator_without_a_shard_is_explained(status):
     assert not (await status("ab", ("a", 0.6), ("b", 0.6))).note
     assert "third coordinator" in (await status("ab", ("a", 0.6))).note
     assert "New topics and added partitions" in (await status("abc", ("a", 0))).note
-    assert "while broker 2 is" in (await status("abc", ("a", 0), older="broker 2")).note
 
 
 async def test_an_unowned_shard_concerns_only_its_partitions(status):

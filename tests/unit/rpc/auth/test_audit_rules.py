@@ -27,10 +27,10 @@ KAFKA_OTHERS = {
 RPC_READS = "Describe|List|Get|Watch|Fetch|Sync"
 RPC_OTHERS = {
     "brokers' own state": "AllocateBrokerId ClaimBrokerId RegisterBroker Heartbeat UnregisterBroker"
-    " ReportClock AlterPartition AlterPartitions ReportReplicas",
+    " ReportClock AlterPartitions ReportReplicas",
     "evidence for the audit of offsets": "RecordKnownBounds DeclareLogStarts",
     "groups": "CommitOffsets DeleteOffsets ExpireOffsets",
-    "transactions": "AllocateProducerIds PutTransactionState",
+    "transactions": "AllocateProducerIds",
 }
 
 

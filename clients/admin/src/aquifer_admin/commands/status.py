@@ -152,6 +152,7 @@ async def status(session: Session) -> Report:
         "audit": {"partitions": health.audit.partitions, "age_ms": health.audit.age_ms},
         "services": [_service_document(row, health.roster) for row in health.services],
         "replicas": list(map(_replica_document, health.roster.replicas)),
+        "cluster_level": health.roster.level and asdict(health.roster.level),
         "brokers": None if health.brokers is None else brokers,
         "kafka_clusters": [await _cluster_document(view) for view in health.kafka_clusters],
         "coordinators": [
@@ -169,7 +170,10 @@ async def status(session: Session) -> Report:
     failing = f"Down: {', '.join(document['down'])}." if document["down"] else "There are errors."
     verdict = "Everything is up." if document["ok"] else failing
     notices = filter(None, [*health.notices, health.trash.notice if health.trash else None])
-    body = stacked(verdict, *finding_lines(health.findings), *notices, *_tables(health, document))
+    level = [f"The cluster level is {health.roster.level.text}."] if health.roster.level else []
+    body = stacked(
+        verdict, *finding_lines(health.findings), *notices, *_tables(health, document), *level
+    )
     return Report(document=document, body=body, exit_code=int(not document["ok"]))
 
 
@@ -196,7 +200,7 @@ def _read_replica_tables(replica: ReadReplicaState) -> Iterator[RenderableType]:
 
 
 def _replica_document(replica: Replica) -> Document:
-    keys = ("service", "address", "host", "zone", "state", "version", "reported_ago_ms")
+    keys = ("service", "address", "host", "zone", "state", "version", "level", "reported_ago_ms")
     return {key: getattr(replica, key) for key in keys}
 
 

@@ -132,11 +132,11 @@ async def _check(watch: ServiceWatch, found: CoordinatorStatus, partitions: Coun
     ]
     for row in found.coordinators:
         found.add(_of_coordinator(row, described.impediments.get(row.address, "")), row.shards)
-        found.add(_of_load(row, working, found.shards, described.older_process), row.shards)
+        found.add(_of_load(row, working, found.shards), row.shards)
     for info, shard in zip(shards.shards, found.shards, strict=True):
         found.add(_of_shard(shards, info, shard), [info.shard])
     found.findings += _of_lost_shards(shards, mirrored or {})
-    found.note = _note(len(working), found.shards, described.older_process)
+    found.note = _note(len(working), found.shards)
 
 
 async def _shards_once_claimed(session: Session, *, has_coordinators: bool) -> Shards:
@@ -168,29 +168,26 @@ def _coordinator(
     )
 
 
-def _note(coordinators: int, shards: Sequence[ShardState], older_process: str) -> str:
+def _note(coordinators: int, shards: Sequence[ShardState]) -> str:
     if not shards or coordinators <= len(shards):
         return ""
     if coordinators < SHARDING_COORDINATORS and all(row.load < BUSY_LOAD for row in shards):
         return "The standby takes no load. New partitions get further shards once a third coordinator runs, or this shard is busy."
-    fact = "Existing partitions keep their shard, so a standby takes none of their load."
-    if older_process:
-        return f"{fact} No shard is added while {older_process} is not upgraded."
-    return f"{fact} New topics and added partitions get a shard for each coordinator."
+    return (
+        "Existing partitions keep their shard, so a standby takes none of their load."
+        " New topics and added partitions get a shard for each coordinator."
+    )
 
 
 def _of_load(
-    row: CoordinatorState,
-    working: Sequence[CoordinatorState],
-    shards: Sequence[ShardState],
-    older_process: str,
+    row: CoordinatorState, working: Sequence[CoordinatorState], shards: Sequence[ShardState]
 ) -> Iterator[Finding]:
     if row.load < BUSY_LOAD:
         return
     name = f"coordinator at {row.address}"
     busiest = max((shard for shard in shards if shard.owner == row.address), key=attrgetter("load"))
     if busiest.load >= BUSY_LOAD:
-        remedy = _relief_of_shard(busiest, working, older_process)
+        remedy = _relief_of_shard(busiest, working)
     elif any(len(row.shards) - len(other.shards) > 1 for other in working):
         remedy = "the coordinators are evening out their shards; check again in a minute"
     else:
@@ -200,13 +197,9 @@ def _of_load(
     )
 
 
-def _relief_of_shard(
-    busy: ShardState, working: Sequence[CoordinatorState], older_process: str
-) -> str:
+def _relief_of_shard(busy: ShardState, working: Sequence[CoordinatorState]) -> str:
     """Says what helps a shard that would be busy on any coordinator."""
-    steps = [f"finish the upgrade ({older_process} is older)"] if older_process else []
-    if all(other.load >= BUSY_LOAD for other in working):
-        steps.append("add a coordinator")
+    steps = ["add a coordinator"] if all(other.load >= BUSY_LOAD for other in working) else []
     steps.append("add partitions to the shard's busiest topics; they get other shards")
     return (
         f"shard {busy.shard} cannot be split, so another coordinator alone does not help."

@@ -7,6 +7,7 @@ from typing import Final
 
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.health.roster import SILENT, STOPPED, Replica, replica_at
+from aquifer_core.upgrade import previous_release
 from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.convert.health import finding_from_pb, replica_from_pb
 from aquifer_rpc.process.addresses import resolved
@@ -21,16 +22,32 @@ _ADDRESS_KEPT_MS: Final = 3_600_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Level:
+    """The cluster level, the highest that the metadata service knows, and the processes that lack the latter."""
+
+    level: int
+    latest: int
+    behind: Sequence[str]
+
+    @property
+    def text(self) -> str:
+        """The level for people. The findings name the processes that are behind."""
+        return str(self.level) if self.level >= self.latest else f"{self.level} of {self.latest}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Roster:
     """The metadata service's replicas and findings.
 
     Attributes:
         probed: The replicas that were also probed from here, each with the result.
+        level: None if the metadata service could not be asked.
     """
 
     replicas: Sequence[Replica] = ()
     findings: Sequence[Finding] = ()
     probed: Sequence[tuple[Replica, ServiceState]] = ()
+    level: Level | None = None
 
     @property
     def others(self) -> list[Replica]:
@@ -70,6 +87,11 @@ async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roste
     return Roster(
         replicas=[replica for replica in replicas if not replica.is_replaced],
         findings=list(map(finding_from_pb, response.findings)),
+        level=Level(
+            level=response.cluster_level or previous_release.LEVEL,
+            latest=response.latest_level or previous_release.LEVEL,
+            behind=list(response.behind),
+        ),
         probed=[
             (replica, row)
             for row, own in zip(rows, addresses, strict=True)

@@ -11,18 +11,13 @@ from typing import Final
 import structlog
 from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.identity import USED_STORE_KEY
-from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE, LINK_FEATURE
+from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
-from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
-from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
-from aquifer_core.cluster_metadata.trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
-from aquifer_core.health.bounds import DECLARED_STARTS_FEATURE
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import COORDINATED_FEATURE
-from aquifer_core.journal.shards import SHARDS_FEATURE
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.auth.audit import reporting_suppressed
@@ -67,9 +62,7 @@ from aquifer_broker.peers.reachability import watch_brokers
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.listener.server import KafkaServer
-from aquifer_broker.replication.departure import DEPARTURE_FEATURE
 from aquifer_broker.security.components import Security
-from aquifer_broker.transactions.requests import TOPIC_IDS_FEATURE
 
 logger = structlog.get_logger(__name__)
 
@@ -443,28 +436,12 @@ class BrokerNode:
             broker_id=self.config.node_id,
             incarnation=self._incarnation,
             features=(
-                topology.REPLICATION_FEATURE,
-                TRANSACTIONS_FEATURE,
-                topology.LEADER_RECOVERY_FEATURE,
-                topology.DIRECTORIES_FEATURE,
-                CHECKED_MARKERS_FEATURE,
-                TOPIC_IDS_FEATURE,
-                topology.YIELDING_FEATURE,
-                THROTTLE_FEATURE,
-                DEPARTURE_FEATURE,
-                topology.COMPACTION_FEATURE,
-                SHARDS_FEATURE,
-                DECLARED_STARTS_FEATURE,
-                topology.DECLARED_FACTOR_FEATURE,
-                LINK_FEATURE,
                 guard_of(self.config).value,
-                HIDDEN_TOPICS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(
                     (
                         COORDINATED_FEATURE,
                         topology.CONVERSION_FEATURE,
-                        topology.VERIFIED_CONVERSION_FEATURE,
                     )
                     if components.services.wal_writers
                     else ()

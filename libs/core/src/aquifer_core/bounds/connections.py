@@ -42,5 +42,5 @@ GRPC_IDLE: Final = Bound("Time of a gRPC connection without calls", 120, "second
 GRPC_STREAMS: Final = Bound(
     "Concurrent calls on a gRPC connection", 65_536, "calls", "Open another connection."
 )
-"""The Kafka plugin of release 0.4.0 or earlier keeps a watch open for each partition."""
+"""A client may keep a watch open for each partition."""
 GRPC_HEADERS: Final = Bound("Headers of a gRPC call", 16_384, "bytes", "Send less metadata.")

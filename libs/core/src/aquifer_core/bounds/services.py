@@ -43,9 +43,9 @@ REPLICA_WATCHES: Final = Bound(
     "Open WatchPartition streams of a metadata process",
     25_000,
     "streams",
-    "Upgrade the Kafka plugin to 0.5.0, which needs one stream for each broker, or add a metadata replica.",
+    "Use WatchSegments, which needs one stream for all partitions, or add a metadata replica.",
 )
-"""Each takes about 30 kB. The Kafka plugin of release 0.4.0 or earlier opens one for each replica."""
+"""Each takes about 30 kB."""
 WATCH_REQUEST: Final = Bound("Partitions in a WatchSegments request", 2_000, "partitions", _SPLIT)
 WATCHED_PARTITIONS: Final = Bound(
     "Replicas that a metadata process watches",
@@ -153,7 +153,7 @@ CHECKPOINT: Final = Bound(
     "Size of a checkpoint of the journal",
     512 << 20,
     "bytes",
-    "Upgrade the coordinators and the metadata service.",
+    "Send only the producers that have changed.",
 )
 
 

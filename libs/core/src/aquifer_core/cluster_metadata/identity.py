@@ -8,9 +8,6 @@ from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 IDENTITY_HEADER: Final = "aquifer-cluster"
 """Carries the database's identity in the metadata service's trailers, and the identity that the caller has learned there in a request."""
 
-USER_AGENT: Final = "aquifer-rewrites"
-"""Part of every channel's user agent. Releases before 0.4.0, which do not know merged and compacted segments, lack it."""
-
 USED_STORE: Final = (
     "the database is empty, but its bucket and key prefix already hold a cluster. If that cluster's database was lost,"
     f" {REBUILD_REMEDY}. To start another cluster beside it, run `aquifer store share`"

@@ -19,6 +19,7 @@ from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.upgrade.level import LATEST_LEVEL
 
 _MAX_NAME_LENGTH: Final = 249
 _LEGAL_NAME: Final = re.compile(r"[a-zA-Z0-9._-]+\Z")
@@ -42,8 +43,6 @@ MISSED_BROKER: Final = "misses-broker="
 """Followed by an id, this feature says that the broker cannot connect to that one."""
 YIELDING_FEATURE: Final = "yields-groups"
 """While all live brokers have this feature, a withdrawn one coordinates no group or transaction."""
-DIRECTORIES_FEATURE: Final = "replica-directories"
-"""The broker reports which log dir has each of its replicas, and reports a replica as missing instead of beginning it again."""
 UNKNOWN_DIRECTORY: Final = str(KafkaUuid.ZERO)
 """In `PartitionInfo.directories`, it says that the replica had a log, but not where."""
 HELD_UNTIL: Final = "heldUntil"
@@ -64,7 +63,8 @@ class BrokerInfo:
     """A broker; `broker_epoch` rises with every registration of the id.
 
     Attributes:
-        features: Capabilities that older releases lack, such as `REPLICATION_FEATURE`.
+        features: What sets it apart from other brokers of its release, such as `STATELESS_FEATURE`.
+        level: The highest cluster level that it supports.
         previous_broker_epoch: In a registration, the epoch in which the broker stopped cleanly
             with the logs it has now; -1 if it may have lost records.
         topic_defaults: In a registration, the properties in its file that are defaults of topic
@@ -80,6 +80,7 @@ class BrokerInfo:
     alive: bool = True
     log_dirs: tuple[str, ...] = ()
     features: tuple[str, ...] = ()
+    level: int = LATEST_LEVEL
     previous_broker_epoch: int = -1
     topic_defaults: Mapping[str, str] | None = field(default=None, compare=False)
 
@@ -242,9 +243,9 @@ class ClusterUpdate:
     Attributes:
         removed_broker_epoch: The highest epoch of a registration that was deleted, or the version of a later withdrawal or return. It may be 0 in a delta that changes no broker.
         changed_partitions: In a delta, by topic id, the new states in topics of which nothing else has changed.
-        defaults: All of the cluster's defaults. Empty in a heartbeat, and from a release before 0.4.0.
+        defaults: All of the cluster's defaults. Empty in a heartbeat.
         hidden_topics: The topics in the trash, or in a delta those that have changed. They may also be in `deleted_topic_ids`.
-        trash: Also in a heartbeat. None from a release before 0.6.0.
+        trash: Also in a heartbeat.
     """
 
     version: int
@@ -448,26 +449,6 @@ class TopicPartition:
 
     topic: str
     partition: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TransactionState:
-    """State of a transactional id.
-
-    Attributes:
-        state: Kafka's name for the state.
-        start_timestamp_ms: when the transaction began, -1 for none.
-        version: increases with each write. In a write, the expected current version, or 0 if new.
-    """
-
-    transactional_id: str
-    producer_id: int
-    producer_epoch: int
-    timeout_ms: int
-    state: str
-    partitions: tuple[TopicPartition, ...] = ()
-    start_timestamp_ms: int = -1
-    version: int = 0
 
 
 def topic_name_problem(name: str) -> str:

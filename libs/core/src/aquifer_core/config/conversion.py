@@ -32,7 +32,7 @@ class Wait(StrEnum):
     REPLICAS = "replicas"
     TRANSACTIONS = "transactions"
     COMPACTION = "compaction"
-    """The leader compacts the log before it uploads it, which only brokers of release 0.4.0 do."""
+    """Stored by 0.4.0: the leader compacts the log before it uploads it."""
     TIERING = "tiering"
     VERIFICATION = "verification"
     """The segments are being looked up in the store, or copied again."""
@@ -67,7 +67,7 @@ class Conversion:
 
 
 def conversion_of(stored: Mapping[str, str]) -> Conversion | None:
-    """Returns the state of a topic's conversion, or None if there is none. Releases before 0.4.0 let users store any text under the key."""
+    """Returns the state of a topic's conversion, or None if there is none. Stored by 0.3.0: any text under the key."""
     if (text := stored.get(CONVERSION)) is None:
         return None
     try:

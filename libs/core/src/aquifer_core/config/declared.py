@@ -57,7 +57,7 @@ _MARKERS: Final = {
 # Users normally set these two, so their markers record the opposite.
 _COORDINATED: Final = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"}
 _IMPLIED_MARKERS: Final = {key: f"aquifer.implied.{key}" for key in _COORDINATED}
-# Stands for the mode's marker during a conversion. Release 0.7.0 takes that marker to mean that the topic is coordinated already.
+# Stands for the mode's marker during a conversion. That marker would mean that the topic is coordinated already.
 _IMPLIED_CONVERSION: Final = "aquifer.implied.diskless.conversion"
 
 _UNUSED: Final = {key: f"aquifer.unused.{key}" for key in DISKLESS_VALUES}
@@ -133,7 +133,7 @@ def with_factor(stored: Mapping[str, str], replication_factor: int) -> dict[str,
 
 
 def declared_factor(stored: Mapping[str, str]) -> int | None:
-    """The replication factor that a coordinated topic was given. It is None after a default of 1, and for a topic of 0.4.0 or earlier."""
+    """The replication factor that a coordinated topic was given. It is None after a default of 1. Stored by 0.4.0: topics without it."""
     text = stored.get(REPLICATION_FACTOR, "")
     is_number = text.isdecimal() and len(text) <= len(str(REPLICAS.most))
     return int(text) if is_number and 0 < int(text) <= REPLICAS.most else None

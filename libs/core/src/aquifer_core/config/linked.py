@@ -36,7 +36,7 @@ class Linked(NamedTuple):
 
 
 def link_of(stored: Mapping[str, str]) -> Linked | None:
-    """Returns a topic's link, or None. Releases before 0.5.0 let users store any text under the key."""
+    """Returns a topic's link, or None. Stored by 0.4.0: any text under the key."""
     if (text := stored.get(LINKED)) is None:
         return None
     match text.split(","):

@@ -14,7 +14,7 @@ PROTECTED: Final = "aquifer.protected.at.source"
 
 
 def protection_of(stored: Mapping[str, str]) -> bool | None:
-    """Whether the source protects a topic; None for a copy whose source has not said, as release 0.7.0 has left them."""
+    """Whether the source protects a topic; None for a copy whose source has not said. Stored by 0.7.0: only such copies."""
     if PROTECTED in stored:
         return stored[PROTECTED] != "false"
     return None if link_of(stored) or is_replica_topic(stored) else False

@@ -1,6 +1,6 @@
 """Applies the size limits to the configs of a topic, broker or group.
 
-A limit refuses only growth, so configs that a release before 0.3.0 stored beyond it can be kept and shrunk.
+Stored by 0.2.0: configs beyond these limits. A limit refuses only growth, so those can be kept and shrunk.
 """
 
 from collections.abc import Mapping

@@ -478,7 +478,7 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
 def _check_compaction_lags(
     values: Mapping[str, Any], configs: Mapping[str, str], before: Mapping[str, str] | None
 ) -> None:
-    """Refuses lags that contradict each other, unless they are unchanged: release 0.4.0 accepted them."""
+    """Refuses lags that contradict each other, unless they are unchanged. Stored by 0.4.0: such lags."""
     if before is not None and all(configs.get(key) == before.get(key) for key in _COMPACTION_LAGS):
         return
     min_key, max_key = _COMPACTION_LAGS

@@ -15,7 +15,7 @@ WITHHELD_REMEDY: Final = f"set authorizer.class.name on those brokers, or accept
 
 
 class Guard(StrEnum):
-    """To whom a broker serves a protected topic. Brokers after release 0.7.0 register one of these as a feature."""
+    """To whom a broker serves a protected topic. A broker whose level `protects_copies` registers one of these as a feature."""
 
     NOBODY = "protected-withheld"
     """It has no authorizer."""

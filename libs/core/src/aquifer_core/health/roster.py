@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Sequence, Set
 from typing import Final, NamedTuple
 
+from aquifer_core.upgrade.level import LATEST_LEVEL
+
 RUNNING: Final = "running"
 NOT_SERVING: Final = "not serving"
 STOPPED: Final = "stopped"
@@ -30,6 +32,7 @@ class Replica(NamedTuple):
     reported_ago_ms: int = 0
     is_replaced: bool = False
     version: str = ""
+    level: int = LATEST_LEVEL
 
     @property
     def address(self) -> str:

@@ -5,7 +5,7 @@ from typing import Final
 from aquifer_core.bounds.services import JOURNAL_SHARDS
 
 FIRST_SHARD: Final = 0
-"""The only shard of a small cluster, and of releases before 0.5.0."""
+"""The only shard of a small cluster."""
 
 MAX_SHARDS: Final = JOURNAL_SHARDS.most
 
@@ -18,10 +18,7 @@ SHARDING_COORDINATORS: Final = 3
 SHARDS_FEATURE: Final = "journal-shards"
 """The broker sends a partition's batches and markers to the owner of its shard."""
 
-SHARDS_USER_AGENT: Final = "aquifer-shards"
-"""Part of every channel's user agent. Releases before 0.5.0 lack it."""
-
 
 def name_in_shard(name: str, shard: int) -> str:
-    """Names something that each shard has, such as a loop. That of the first shard keeps the name of releases before 0.5.0."""
+    """Names something that each shard has, such as a loop. That of the first shard has the plain name."""
     return name if shard == FIRST_SHARD else f"{name} of shard {shard}"

@@ -155,7 +155,7 @@ class JournalStore(Protocol):
         """Renews a process's leases, and gives it the shards without an owner, unless it has an impediment and another process has none.
 
         With `shards`, it gets only those that it wants, and each report's problem replaces `problem`.
-        Without, it is taken for a release before 0.5.0, and refused if there are several shards.
+        Without, it wants the only shard, and is refused if there are several.
         """
 
     async def release(self, lease: Lease) -> None:

@@ -1,6 +1,6 @@
 """The stub that stands in for a large producer snapshot of a stored log, and states its size.
 
-It is not a valid snapshot, so a process of release 0.4.0 or earlier refuses the log instead of serving it without producers.
+It is not a valid snapshot, so a reader that misses it refuses the log instead of serving it without producers.
 """
 
 from typing import Final

@@ -78,10 +78,10 @@ class LogDescription:
         segments: rolled ones, oldest first.
         local_only_bytes: bytes above `highest_remote_offset`, the active segment included.
         retention_preview: None unless the query asked for it.
-        active_segment: None if it is empty, the query asked for no segments, or the broker is older than 0.3.0.
-        released_offset: no replica of a diskless partition starts from a remote segment below it; 0 from a broker before 0.4.0.
+        active_segment: None if it is empty, or the query asked for no segments.
+        released_offset: no replica of a diskless partition starts from a remote segment below it.
         layout: a hash of the role, the segments and the offsets that tiering depends on, which appends to the active segment do not
-            change. None from a broker before 0.5.0, which does not list its changes.
+            change. None if it was not computed.
         deleted_from_offset: the first of the deleted records that the log holds until they are tiered for the trash; None if it has none.
     """
 

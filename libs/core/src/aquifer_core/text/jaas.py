@@ -29,7 +29,7 @@ class LoginModule(NamedTuple):
 def parse_login_module(text: str, *, lenient: bool = False) -> LoginModule:
     """Parses a value. Like Kafka's clients and brokers, it allows exactly one login module.
 
-    `lenient` also accepts what Aquifer's clients have read since before 0.5.0: options without the
+    `lenient` also accepts what the settings of Aquifer's clients allow: options without the
     module or the final semicolon, and punctuation in an unquoted value.
 
     Raises:

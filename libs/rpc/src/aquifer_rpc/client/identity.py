@@ -22,7 +22,7 @@ class ClusterIdentity:
     """Holds the identity of the metadata database, which requests carry in `IDENTITY_HEADER`.
 
     Attributes:
-        text: Empty until the metadata service has responded, and with one before 0.4.0.
+        text: Empty until the metadata service has responded.
         role_headers: Added to every request.
         peers: Shared by the channels that present this identity.
     """

@@ -25,12 +25,12 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicPartition,
     TopicResult,
-    TransactionState,
 )
 from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.escaping import shortened
+from aquifer_core.upgrade import previous_release
 
 from aquifer_rpc.convert import uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
@@ -57,7 +57,7 @@ def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
         broker_log_address=broker.broker_log_address,
         alive=broker.alive,
         log_dirs=broker.log_dirs,
-        features=broker.features,
+        features=previous_release.with_level(broker.features, broker.level),
         previous_broker_epoch=None
         if broker.previous_broker_epoch < 0
         else broker.previous_broker_epoch,
@@ -65,6 +65,7 @@ def broker_to_pb(broker: BrokerInfo) -> pb.Broker:
 
 
 def broker_from_pb(message: pb.Broker) -> BrokerInfo:
+    features, level = previous_release.split_level(message.features)
     return BrokerInfo(
         broker_id=message.broker_id,
         incarnation=message.incarnation,
@@ -77,7 +78,8 @@ def broker_from_pb(message: pb.Broker) -> BrokerInfo:
         broker_log_address=message.broker_log_address,
         alive=message.alive,
         log_dirs=tuple(message.log_dirs),
-        features=tuple(message.features),
+        features=features,
+        level=level,
         previous_broker_epoch=message.previous_broker_epoch or -1,
     )
 
@@ -429,37 +431,6 @@ def coordination_of(message: pb.GroupCoordinator) -> Coordination:
         broker_id=message.broker_id,
         broker_epoch=message.broker_epoch,
         cluster_version=message.cluster_version,
-    )
-
-
-def transaction_state_to_pb(value: TransactionState) -> pb.TransactionState:
-    return pb.TransactionState(
-        transactional_id=value.transactional_id,
-        producer_id=value.producer_id,
-        producer_epoch=value.producer_epoch,
-        timeout_ms=value.timeout_ms,
-        state=value.state,
-        partitions=[
-            pb.TopicPartition(topic=named.topic, partition=named.partition)
-            for named in value.partitions
-        ],
-        start_timestamp_ms=value.start_timestamp_ms,
-        version=value.version,
-    )
-
-
-def transaction_state_from_pb(message: pb.TransactionState) -> TransactionState:
-    if not message.transactional_id:
-        raise InvalidRequestError("state.transactional_id is missing")
-    return TransactionState(
-        transactional_id=message.transactional_id,
-        producer_id=message.producer_id,
-        producer_epoch=message.producer_epoch,
-        timeout_ms=message.timeout_ms,
-        state=message.state,
-        partitions=topic_partitions_from_pb(message.partitions),
-        start_timestamp_ms=message.start_timestamp_ms,
-        version=message.version,
     )
 
 

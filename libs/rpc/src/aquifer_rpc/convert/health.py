@@ -7,6 +7,7 @@ from aquifer.metadata.v1.roster_service_pb2 import ServiceReplica
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.health.findings import Finding, Severity
 from aquifer_core.health.roster import Callee, Replica
+from aquifer_core.upgrade import previous_release
 
 
 def gap_to_pb(value: Gap) -> pb.Gap:
@@ -46,12 +47,34 @@ def finding_from_pb(message: pb.Finding) -> Finding:
 
 def replica_to_pb(value: Replica) -> ServiceReplica:
     callees = [pb.UnreachablePeer(**callee._asdict()) for callee in value.unreachable]
-    return ServiceReplica(**value._asdict() | {"unreachable": callees})
+    return ServiceReplica(
+        service=value.service,
+        name=value.name,
+        host=value.host,
+        addresses=value.addresses,
+        zone=value.zone,
+        state=value.state,
+        unreachable=callees,
+        reported_ago_ms=value.reported_ago_ms,
+        is_replaced=value.is_replaced,
+        version=value.version,
+        level=value.level,
+    )
 
 
 def replica_from_pb(message: ServiceReplica) -> Replica:
-    return Replica._make(getattr(message, name) for name in Replica._fields)._replace(
-        addresses=tuple(message.addresses), unreachable=callees_from_pb(message.unreachable)
+    return Replica(
+        service=message.service,
+        name=message.name,
+        host=message.host,
+        addresses=tuple(message.addresses),
+        zone=message.zone,
+        state=message.state,
+        unreachable=callees_from_pb(message.unreachable),
+        reported_ago_ms=message.reported_ago_ms,
+        is_replaced=message.is_replaced,
+        version=message.version,
+        level=message.level or previous_release.LEVEL,
     )
 
 

@@ -10,7 +10,7 @@ from typing import Final, Self, TypeVar, cast
 import grpc
 import grpc.aio
 import structlog
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.health.roster import NOT_SERVING, RUNNING, STOPPED
 from grpc_health.v1 import health, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
@@ -114,6 +114,8 @@ class GrpcServer:
         self._tls_files: TlsFiles | None = None
         self._server: grpc.aio.Server | None = None
         self._stack = AsyncExitStack()
+        self._fatal: AquiferError | None = None
+        self._ended = asyncio.Event()
 
     def add(
         self, add_to_server: Callable[[ServicerT, grpc.aio.Server], None], servicer: ServicerT
@@ -191,14 +193,21 @@ class GrpcServer:
         await self._readiness.close()
         logger.info("server_stopped", server=self._name)
 
+    def fail(self, error: AquiferError) -> None:
+        """Makes `run_until_signal` stop the server and raise an error."""
+        self._fatal = error
+        self._ended.set()
+
     async def run_until_signal(self) -> None:
-        """Serves until SIGTERM or SIGINT, then drains and stops. Starts the server when it is not started yet."""
+        """Serves until SIGTERM, SIGINT or `fail`, then drains and stops. Starts the server when it is not started yet."""
         if self._server is None:
             async with self:
-                await _signal_received()
+                await _until_signal(self._ended)
         else:
-            await _signal_received()
+            await _until_signal(self._ended)
         await self.stop()
+        if self._fatal is not None:
+            raise self._fatal
 
     def _add_own(self, names: tuple[str, ...]) -> None:
         """Adds the health service, and reflection for the named services."""
@@ -265,19 +274,18 @@ def _add_port(
         ) from error
 
 
-async def _signal_received() -> None:
-    """Waits for SIGTERM or SIGINT; restores the handlers, so that a second one has its usual effect."""
+async def _until_signal(ended: asyncio.Event) -> None:
+    """Waits for an event, which SIGTERM and SIGINT set. It restores the handlers, so that a second signal has its usual effect."""
     loop = asyncio.get_running_loop()
-    received: asyncio.Future[signal.Signals] = loop.create_future()
 
     def note(number: signal.Signals) -> None:
-        if not received.done():
-            received.set_result(number)
+        logger.info("signal_received", signal=number.name)
+        ended.set()
 
     for number in _SIGNALS:
         loop.add_signal_handler(number, note, number)
     try:
-        logger.info("signal_received", signal=(await received).name)
+        await ended.wait()
     finally:
         for number in _SIGNALS:
             loop.remove_signal_handler(number)

@@ -11,6 +11,7 @@ from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
 from aquifer_core.health.audit import ranges_text
 from aquifer_core.health.findings import Finding
 from aquifer_core.health.roster import Replica
+from aquifer_core.upgrade import previous_release
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation
 
@@ -31,7 +32,12 @@ _GAUGES: Final["weakref.WeakSet[KafkaGauges]"] = weakref.WeakSet()
 
 
 class KafkaGauges:
-    """Reports the values of the last `record` for as long as it exists. `callers` are the running brokers, with whom they cannot reach."""
+    """Reports the values of the last `record` for as long as it exists.
+
+    Attributes:
+        callers: The running brokers, with whom they cannot reach.
+        levels: By cluster id and broker id, the highest cluster level that each plugin supports; None before the first reading.
+    """
 
     def __init__(
         self,
@@ -54,6 +60,7 @@ class KafkaGauges:
         self._findings = FindingsGauge()
         self.values: _Values = {}
         self.callers: list[Replica] = []
+        self.levels: dict[tuple[str, int], int] | None = None
         _GAUGES.add(self)
 
     async def record(self) -> None:
@@ -76,6 +83,11 @@ class KafkaGauges:
             }
         )
         self.values = values
+        self.levels = {
+            (cluster_id, broker.report.broker_id): broker.report.level or previous_release.LEVEL
+            for cluster_id, brokers in clusters.items()
+            for broker in brokers
+        }
         self.callers = [
             Replica("broker", name, unreachable=callees_from_pb(broker.report.unreachable))
             for cluster_id, brokers in clusters.items()

@@ -10,7 +10,6 @@ from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.rebuild.late_files import is_late
 
 from aquifer_manager.domain.wal_epochs import ListedFiles
@@ -33,10 +32,8 @@ class LateWalFiles:
         return self._findings
 
     async def _without_late(self, store: ListedFiles) -> AsyncGenerator[WalFile, None]:
-        rebuilds: list[pb.ListReadWalFilesResponse] = []
-        with if_unimplemented():  # Release 0.7.0 records none.
-            pages = call_stream(self._stub.ListReadWalFiles, pb.ListReadWalFilesRequest())
-            rebuilds = [page async for page in pages]
+        pages = call_stream(self._stub.ListReadWalFiles, pb.ListReadWalFilesRequest())
+        rebuilds = [page async for page in pages]
         count, example = 0, None
         async with aclosing(store.stream()) as files:
             async for file in files:

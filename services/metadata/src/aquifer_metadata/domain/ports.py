@@ -21,7 +21,6 @@ from aquifer_core.cluster_metadata.topology import (
     PartitionResult,
     ReplicaReport,
     TopicPartition,
-    TransactionState,
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -235,21 +234,11 @@ class GroupStore(Protocol):
         """Groups that have offsets, in `topic` unless that is empty, sorted."""
 
 
-class TransactionStore(Protocol):
-    """Producer ids and transactional ids."""
+class ProducerIdStore(Protocol):
+    """Producer ids."""
 
     async def allocate_producer_ids(self, count: int) -> int:
         """Reserves a block of ids that is never reissued; returns the first."""
-
-    async def get(self, transactional_id: str) -> TransactionState | None:
-        """State of a transactional id, None when unknown."""
-
-    async def put(self, state: TransactionState) -> int:
-        """Writes a state, compare-and-set on its version; returns the new version.
-
-        Raises:
-            ConcurrentUpdateError: the version has changed.
-        """
 
 
 class ClusterWatch(Protocol):

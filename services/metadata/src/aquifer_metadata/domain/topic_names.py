@@ -22,7 +22,7 @@ def check_topic_name(name: str) -> None:
 
 def check_new_name(new: NewTopic) -> None:
     """Refuses the names of Kafka's internal topics; see `check_not_reserved`."""
-    # Release 0.2.0 or earlier may have tiered records under this one name, and its id brings them back.
+    # Stored by 0.2.0: tiered records under this one name, which its id brings back.
     if new.name != KRAFT_LOG or new.topic_id is None:
         check_not_reserved(new.name)
 

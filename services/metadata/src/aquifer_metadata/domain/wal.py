@@ -38,13 +38,12 @@ class EpochPins:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Coordinators:
-    """The running coordinators, and a few of the coordinated topics that lack a partition's log. No shard is added while an `older_process` runs."""
+    """The running coordinators, and a few of the coordinated topics that lack a partition's log."""
 
     cluster_id: str
     addresses: Sequence[str]
     topics_without_log: Sequence[str]
     impediments: Mapping[str, str]
-    older_process: str = ""
 
 
 class JournalInspection(Protocol):

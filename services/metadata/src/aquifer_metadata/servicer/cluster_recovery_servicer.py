@@ -90,7 +90,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             )
         if export.other_journal_sequences and not request.accepts_shards:
             raise InvalidRequestError(
-                "the journal has several shards, for which this manager cannot wait; upgrade it"
+                "the journal has several shards, for which the caller must wait; set `accepts_shards`"
             )
         if not export.data and (export.is_unchanged or export.used_percent):
             yield pb.ExportManifestResponse(**export._asdict())

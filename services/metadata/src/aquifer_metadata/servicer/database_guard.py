@@ -1,4 +1,4 @@
-"""Checks around every RPC that the database has lost no commits, and returns its position to the caller."""
+"""Checks around every RPC that the database has lost no commits and that the caller is new enough, and returns its position to the caller."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
@@ -13,10 +13,12 @@ from aquifer_core.cluster_metadata.database_position import (
 )
 from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER
 from aquifer_core.errors import AquiferError, ErrorReason, UnavailableError
+from aquifer_core.upgrade.level import check_level
+from aquifer_core.upgrade.previous_release import level_of_caller
 from aquifer_rpc.server.guard import GuardedCall
 
-from aquifer_metadata.domain.older_processes import OlderProcesses
 from aquifer_metadata.domain.rollback import RollbackDetector
+from aquifer_metadata.domain.roster.level import LevelKeeper
 
 T = TypeVar("T")
 
@@ -43,6 +45,14 @@ _PART_OF_RECOVERY: Final = frozenset(
 
 _UNGUARDED: Final = frozenset({"ReportProcess", "DescribeRoster", "ForgetReplica"})
 """The roster corrects itself in any database, and behind a pooler each check would cost a statement."""
+_TAKE_UP_WORK: Final = frozenset(
+    {
+        *("AllocateBrokerId", "ClaimBrokerId", "ClaimKafkaTopics", "ClaimShards", "ClaimLinks"),
+        # A storage service changes nothing without the first, and a manager deletes no WAL file and writes no manifest without these.
+        *("DescribeOwner", "ApplyWalReport", "DescribeEpochUse", "ExportManifest"),
+    }
+)
+"""The calls that a process which is too old for the cluster level is refused. Other calls stay open to users' programs of any release."""
 _FOLLOWED_BY_REPLICAS: Final = frozenset(
     {"ListSourceTopics", "ListSourceChanges", "DescribeSourceRanges", "DescribeSourceEnds"}
 )
@@ -58,9 +68,9 @@ class DatabaseGuard:
     The database is compared after the handler as well as before it, because a failover may happen in between.
     """
 
-    def __init__(self, detector: RollbackDetector, older: OlderProcesses | None = None) -> None:
+    def __init__(self, detector: RollbackDetector, levels: LevelKeeper | None = None) -> None:
         self._detector = detector
-        self._older = older
+        self._levels = levels
 
     async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
         if call.name in _UNGUARDED:
@@ -111,8 +121,10 @@ class DatabaseGuard:
     async def _admit(self, call: GuardedCall) -> bool:
         headers = call.headers()
         await self._detector.require_identity(headers.get(IDENTITY_HEADER, ""))
-        if self._older and self._older.watches(call.name) and not call.is_viewer:
-            self._older.note(call.name, headers.get("user-agent", ""), call.context.peer())
+        if self._levels and call.name in _TAKE_UP_WORK and not call.is_viewer:
+            supported = level_of_caller(headers.get("user-agent", ""))
+            if supported is not None:
+                check_level("this process", supported, self._levels.level)
         seen = DatabasePosition.parse(headers.get(POSITION_HEADER, ""))
         if seen is not None and call.is_viewer:
             if call.name in _FOLLOWED_BY_REPLICAS:

@@ -61,7 +61,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return tip
 
     async def _check_name_unless_stored(self, tip: TopicIdPartition) -> None:
-        """Checks the topic name. A partition that release 0.2.0 or earlier stored under a longer name can still expire and be deleted."""
+        """Checks the topic name. Stored by 0.2.0: partitions with longer names, which can still expire and be deleted."""
         if len(tip.topic) > bounds.TOPIC_NAME.most:
             async for _ in self._manager.list_remote_log_segments(tip):
                 return
@@ -78,7 +78,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             bounds.check_topic_names(segment.topic_id_partition.topic)
             bounds.SEGMENT_EPOCHS.check(len(segment.segment_leader_epochs))
         except InvalidRequestError:
-            # A rebuild adds whatever release 0.2.0 or earlier stored.
+            # Stored by 0.2.0: longer names, which a rebuild adds again.
             if RECOVERY_HEADER not in text_metadata(context.invocation_metadata()):
                 raise
         await self._check_owned(segment.topic_id_partition, write=True)
@@ -352,7 +352,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         await self._check_owned(segment_id.topic_id_partition)
         events = await self._manager.segment_history(segment_id)
         newest_first = [convert.segment_event_to_pb(event) for event in reversed(events)]
-        for event in newest_first:  # releases before 0.3.0 stored reasons of any length
+        for event in newest_first:  # Stored by 0.2.0: reasons of any length.
             event.reason = event.reason[: bounds.UPDATE_REASON.most]
         return pb.GetSegmentHistoryResponse(events=reversed(first_that_fit(newest_first)))
 

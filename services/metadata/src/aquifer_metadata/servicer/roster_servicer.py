@@ -9,13 +9,17 @@ from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceServicer
 from aquifer_core.bounds.stored import PROCESS_REPORT
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.health.roster import NOT_SERVING, RUNNING, STOPPED
+from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.upgrade.level import LATEST_LEVEL, check_level
 from aquifer_rpc.convert.health import finding_to_pb, replica_from_pb, replica_to_pb
+from aquifer_rpc.kafka_reports import broker_name
 from aquifer_rpc.process.addresses import resolved
 from aquifer_rpc.telemetry.findings import FindingsGauge
 from aquifer_rpc.telemetry.kafka_gauges import KafkaGauges
 
 from aquifer_metadata.domain.roster.attendance import Attendance
 from aquifer_metadata.domain.roster.findings import down_findings, path_findings
+from aquifer_metadata.domain.roster.level import LevelKeeper, Member, level_findings
 from aquifer_metadata.domain.roster.succession import replicas_of
 
 _CALLERS: Final = ("storage", "manager", "coordinator", "broker")
@@ -25,7 +29,8 @@ _KAFKA_REPORTS_S: Final = 1.0
 class RosterServicer(RosterServiceServicer):
     """Serves `RosterService`."""
 
-    def __init__(self, attendance: Attendance, kafka: KafkaGauges) -> None:
+    def __init__(self, attendance: Attendance, kafka: KafkaGauges, levels: LevelKeeper) -> None:
+        self._levels = levels
         self._attendance = attendance
         self._kafka = kafka
         self._gauge = FindingsGauge()
@@ -41,6 +46,7 @@ class RosterServicer(RosterServiceServicer):
                 "a report needs a name, an address, and a known service and state"
             )
         await self._attendance.report(request.process_id, replica)
+        check_level(replica.name, replica.level, self._levels.level)
         return pb.ReportProcessResponse()
 
     async def DescribeRoster(
@@ -56,15 +62,33 @@ class RosterServicer(RosterServiceServicer):
         return pb.ForgetReplicaResponse(names=await self._attendance.forget(request.address))
 
     async def survey(self) -> pb.DescribeRosterResponse:
-        """Stores the reports, and returns the replicas and findings after counting those in the gauge."""
+        """Stores the reports, raises the level if they allow it, and returns the replicas and findings after counting those in the gauge."""
         roster = await self._attendance.refresh()
         replicas = replicas_of(roster.processes.values())
+        if roster.level < LATEST_LEVEL or self._kafka.levels is None:
+            await self._kafka.record()  # The level must not rise on an old reading.
+        behind = await self._levels.review(roster.level, replicas, self._plugins())
         callers = [*replicas, *self._kafka.callers]
         names = sorted({callee.address for caller in callers for callee in caller.unreachable})
         addresses = dict(zip(names, await asyncio.gather(*map(resolved, names)), strict=True))
         findings = list(down_findings(roster, replicas))
         findings += path_findings(roster, replicas, callers, addresses)
+        findings += level_findings(self._levels.level, behind)
         self._gauge.record(findings)
         return pb.DescribeRosterResponse(
-            replicas=map(replica_to_pb, replicas), findings=map(finding_to_pb, findings)
+            replicas=map(replica_to_pb, replicas),
+            findings=map(finding_to_pb, findings),
+            cluster_level=self._levels.level,
+            latest_level=LATEST_LEVEL,
+            behind=[member.name for member in behind],
         )
+
+    def _plugins(self) -> list[Member]:
+        return [
+            Member(
+                f"the plugin of {broker_name(cluster_id, broker_id)}",
+                level,
+                f"`aquifer kafka forget {shell_arguments(cluster_id, str(broker_id))}`",
+            )
+            for (cluster_id, broker_id), level in (self._kafka.levels or {}).items()
+        ]

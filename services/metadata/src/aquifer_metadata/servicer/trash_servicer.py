@@ -5,7 +5,6 @@ from dataclasses import asdict, dataclass
 from typing import Final, Protocol
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
-from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicRequest as Reservation
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceServicer
 from aquifer_core.bounds.services import DELETED_SEGMENTS
 from aquifer_core.cluster_metadata.trash import Disposal
@@ -38,7 +37,6 @@ class TrashStore(Protocol):
 class Reservations(Protocol):
     """Keeps the topics that restores fill. Its methods are those of `TrashService`."""
 
-    async def reserve(self, asked: Reservation) -> pb.ReserveRestoredTopicResponse: ...
     async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool: ...
 
 
@@ -128,11 +126,6 @@ class TrashServicer(TrashServiceServicer):
         _check_count(request.starts, "starts")
         await self._raise(request.starts)
         return pb.RaiseKeptStartsResponse()
-
-    async def ReserveRestoredTopic(
-        self, request: Reservation, context: object
-    ) -> pb.ReserveRestoredTopicResponse:
-        return await self._reservations.reserve(request)
 
     async def RecordRestoredSegments(
         self, request: pb.RecordRestoredSegmentsRequest, context: object

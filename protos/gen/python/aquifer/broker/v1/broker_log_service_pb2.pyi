@@ -41,14 +41,14 @@ class DescribeLog(_message.Message):
     preview_retention: _builtins.bool
     """Fill in `retention_preview`."""
     catch_up: _builtins.bool
-    """The home of a coordinated partition first gets every acknowledged record. Release 0.4.0 ignores it."""
+    """The home of a coordinated partition first gets every acknowledged record."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
 
     @_builtins.property
     def known_epochs(self) -> Global___KnownEpochs:
-        """The leader epochs of an earlier description, which the response may omit. Release 0.4.0 ignores it."""
+        """The leader epochs of an earlier description, which the response may omit."""
 
     def __init__(
         self,
@@ -216,9 +216,7 @@ class LogDescription(_message.Message):
     local_segments: _builtins.int
     """Number of local segments."""
     released_offset: _builtins.int
-    """Remote segments of a diskless partition below this offset may be rewritten, because no replica starts from them. Releases before
-    0.4.0 omit it.
-    """
+    """Remote segments of a diskless partition below this offset may be rewritten, because no replica starts from them."""
     layout: _builtins.int
     """A hash of the role, the segments and the offsets that tiering depends on. Appends to the active segment do not change it. Present
     if `ListLogChanges` lists the log's later changes.
@@ -245,7 +243,7 @@ class LogDescription(_message.Message):
 
     @_builtins.property
     def active_segment(self) -> Global___ActiveSegment:
-        """Present if segments were requested and the active one has records. Releases before 0.3.0 omit it."""
+        """Present if segments were requested and the active one has records."""
 
     def __init__(
         self,
@@ -409,7 +407,7 @@ class ActiveSegment(_message.Message):
     idle_roll_at_ms: _builtins.int
     """When it is rolled even if no record arrives; absent: never."""
     max_timestamp_ms: _builtins.int
-    """Largest record timestamp; -1 when unknown. Earlier releases omit it."""
+    """Largest record timestamp; -1 when unknown."""
     def __init__(
         self,
         *,
@@ -477,7 +475,7 @@ class DescribeLogsResponse(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.str
     """That of the broker's newest `RegisterBroker`. A manager that has another one no longer hears of changed settings, and must
-    stop its tasks. Empty from release 0.6.0 or earlier.
+    stop its tasks.
     """
     @_builtins.property
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogDescription]:
@@ -702,7 +700,7 @@ class ListLogUsageResponse(_message.Message):
     IS_DISK_NEARLY_FULL_FIELD_NUMBER: _builtins.int
     is_disk_nearly_full: _builtins.bool
     """One of the requested logs is on a disk of which less than a tenth is free, where deleted topics may be erased early. If none
-    is on a disk, any disk counts. Earlier releases omit it.
+    is on a disk, any disk counts.
     """
     @_builtins.property
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogUsage]:
@@ -714,7 +712,7 @@ class ListLogUsageResponse(_message.Message):
 
     @_builtins.property
     def traffic(self) -> Global___RecentTraffic:
-        """In the first response to a request for all topics; absent from a broker before 0.6.0."""
+        """In the first response to a request for all topics."""
 
     def __init__(
         self,
@@ -949,7 +947,7 @@ class UpdateRemoteLogOffsetsRequest(_message.Message):
     have replaced its records since. Absent: unconditional.
     """
     declares_log_starts: _builtins.bool
-    """True if the manager calls `DeclareLogStarts` before retention raises a start. Otherwise (0.4.0 and earlier) the broker does."""
+    """Always true, because the manager calls `DeclareLogStarts` before retention raises a start. Only `previous_release` reads it."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -1178,7 +1176,7 @@ class ProducerBehind(_message.Message):
     puts_per_second: _builtins.float
     """The broker's limit on uploads of WAL files that are not full."""
     requests_per_second: _builtins.float
-    """The mean rate of its requests while it was behind; 0 from a broker before 0.5.0."""
+    """The mean rate of its requests while it was behind."""
     has_lost_transaction: _builtins.bool
     """Whether its transaction was aborted while it was behind."""
     waits_for_each_write: _builtins.bool
@@ -1370,7 +1368,7 @@ class LedOffsets(_message.Message):
 
     @_builtins.property
     def bounds(self) -> Global___LedBounds:
-        """Unset by release 0.4.0 and earlier, and in a read replica."""
+        """Unset in a read replica."""
 
     def __init__(
         self,

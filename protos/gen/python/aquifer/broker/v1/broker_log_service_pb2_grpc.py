@@ -132,7 +132,7 @@ class BrokerLogServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListLogChanges(self, request, context):
-        """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor. Since 0.5.0.
+        """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor.
 
         Errors: only the common ones.
         """

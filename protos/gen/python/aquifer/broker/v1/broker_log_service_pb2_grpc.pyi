@@ -48,7 +48,7 @@ class BrokerLogServiceStub:
     Errors: only the common ones.
     """
     ListLogChanges: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListLogChangesRequest, _broker_log_service_pb2.ListLogChangesResponse]
-    """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor. Since 0.5.0.
+    """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor.
 
     Errors: only the common ones.
     """
@@ -138,7 +138,7 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     Errors: only the common ones.
     """
     ListLogChanges: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListLogChangesRequest, _broker_log_service_pb2.ListLogChangesResponse]  # type: ignore[assignment]
-    """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor. Since 0.5.0.
+    """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor.
 
     Errors: only the common ones.
     """
@@ -237,7 +237,7 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_log_service_pb2.ListLogChangesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.ListLogChangesResponse, _abc.Awaitable[_broker_log_service_pb2.ListLogChangesResponse]]:
-        """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor. Since 0.5.0.
+        """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor.
 
         Errors: only the common ones.
         """

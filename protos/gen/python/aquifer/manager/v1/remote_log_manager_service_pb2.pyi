@@ -369,7 +369,7 @@ class RegisterBrokerResponse(_message.Message):
     uses_metadata_topic: _builtins.bool
     """Whether the manager keeps segment metadata in the metadata topic."""
     limits_copies: _builtins.bool
-    """Whether the manager applies `copy_max_bytes_per_second`; releases before 0.3.0 do not."""
+    """Whether the manager applies `copy_max_bytes_per_second`."""
     def __init__(
         self,
         *,
@@ -1319,7 +1319,7 @@ class ListPartitionsRequest(_message.Message):
     topic: _builtins.str
     """Only this topic; empty: all."""
     brief: _builtins.bool
-    """Lists partitions without a pause, copy lag or failing task in `up_to_date` instead of `partitions`. Older managers ignore it."""
+    """Lists partitions without a pause, copy lag or failing task in `up_to_date` instead of `partitions`."""
     def __init__(
         self,
         *,
@@ -1821,7 +1821,7 @@ class PauseTasksResponse(_message.Message):
 
     DURABLE_FIELD_NUMBER: _builtins.int
     durable: _builtins.bool
-    """The pause is stored in metadata. False with an older metadata service: it then lasts only as long as this manager."""
+    """The pause is stored in metadata. False with a metadata plugin that keeps no pauses: it then lasts only as long as this manager."""
     def __init__(
         self,
         *,
@@ -1873,7 +1873,7 @@ class ResumeTasksResponse(_message.Message):
 
     DURABLE_FIELD_NUMBER: _builtins.int
     durable: _builtins.bool
-    """The change is stored in metadata. False with an older metadata service: only this manager applies it."""
+    """The change is stored in metadata. False with a metadata plugin that keeps no pauses: only this manager applies it."""
     def __init__(
         self,
         *,

@@ -146,7 +146,9 @@ class Broker(_message.Message):
 
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Capabilities that older releases lack, such as `replication`; `stateless` for a broker that keeps nothing on disk."""
+        """What sets the broker apart, such as `stateless` for one that keeps nothing on disk. `level=N` is the highest cluster level that it
+        supports. The others are those of `aquifer_core.upgrade.previous_release`, without which a broker is refused.
+        """
 
     def __init__(
         self,
@@ -676,7 +678,7 @@ class NewTopic(_message.Message):
     and a deletion that has not started is cancelled.
     """
     from_trash: _builtins.bool
-    """Refuse with TOPIC_NOT_FOUND if the topic with that id has been erased from the trash. Release 0.6.0 ignores it."""
+    """Refuse with TOPIC_NOT_FOUND if the topic with that id has been erased from the trash."""
     @_builtins.property
     def assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaAssignment]:
         """Chosen replicas; empty: spread over the live brokers."""
@@ -1229,30 +1231,6 @@ class AlterPartitionRequest(_message.Message):
 Global___AlterPartitionRequest: _TypeAlias = AlterPartitionRequest  # noqa: Y015
 
 @_typing.final
-class AlterPartitionResponse(_message.Message):
-    """The partition after the change."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    PARTITION_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def partition(self) -> Global___Partition:
-        """Partition."""
-
-    def __init__(
-        self,
-        *,
-        partition: Global___Partition | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___AlterPartitionResponse: _TypeAlias = AlterPartitionResponse  # noqa: Y015
-
-@_typing.final
 class TopicPartition(_message.Message):
     """Names a partition."""
 
@@ -1450,8 +1428,8 @@ class WatchClusterMetadataRequest(_message.Message):
     default message size.
     """
     accepts_fragments: _builtins.bool
-    """With `accepts_parts`, whether the caller also reads `fragment`. Without it, a resource with more than 4 MiB of configs,
-    which only earlier releases could store, fails the watch.
+    """With `accepts_parts`, whether the caller also reads `fragment`. Without it, a resource with more than 4 MiB of configs
+    fails the watch. Stored by 0.2.0: such resources.
     """
     accepts_partial: _builtins.bool
     """With `accepts_parts`, whether the caller also reads `Topic.is_partial` and `ClusterDelta.removed_broker_ids`, and expects
@@ -2272,7 +2250,7 @@ class ListGroupsRequest(_message.Message):
     after: _builtins.str
     """The last group id of the previous page."""
     topic: _builtins.str
-    """If not empty, only groups with an offset in this topic are listed. A service before 0.5.0 lists all."""
+    """If not empty, only groups with an offset in this topic are listed."""
     def __init__(
         self,
         *,
@@ -2315,152 +2293,6 @@ class ListGroupsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListGroupsResponse: _TypeAlias = ListGroupsResponse  # noqa: Y015
-
-@_typing.final
-class TransactionState(_message.Message):
-    """State of a transactional id."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    TRANSACTIONAL_ID_FIELD_NUMBER: _builtins.int
-    PRODUCER_ID_FIELD_NUMBER: _builtins.int
-    PRODUCER_EPOCH_FIELD_NUMBER: _builtins.int
-    TIMEOUT_MS_FIELD_NUMBER: _builtins.int
-    STATE_FIELD_NUMBER: _builtins.int
-    PARTITIONS_FIELD_NUMBER: _builtins.int
-    START_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
-    VERSION_FIELD_NUMBER: _builtins.int
-    transactional_id: _builtins.str
-    """Transactional id."""
-    producer_id: _builtins.int
-    """Producer id."""
-    producer_epoch: _builtins.int
-    """Producer epoch."""
-    timeout_ms: _builtins.int
-    """Transaction timeout."""
-    state: _builtins.str
-    """Kafka's name of the state: `Empty`, `Ongoing`, `PrepareCommit`, `PrepareAbort`, `CompleteCommit`, `CompleteAbort`, `Dead`."""
-    start_timestamp_ms: _builtins.int
-    """When the transaction began; -1 for none."""
-    version: _builtins.int
-    """Increases with every write."""
-    @_builtins.property
-    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicPartition]:
-        """Partitions of the transaction."""
-
-    def __init__(
-        self,
-        *,
-        transactional_id: _builtins.str = ...,
-        producer_id: _builtins.int = ...,
-        producer_epoch: _builtins.int = ...,
-        timeout_ms: _builtins.int = ...,
-        state: _builtins.str = ...,
-        partitions: _abc.Iterable[Global___TopicPartition] | None = ...,
-        start_timestamp_ms: _builtins.int = ...,
-        version: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "start_timestamp_ms", b"start_timestamp_ms", "state", b"state", "timeout_ms", b"timeout_ms", "transactional_id", b"transactional_id", "version", b"version"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___TransactionState: _TypeAlias = TransactionState  # noqa: Y015
-
-@_typing.final
-class GetTransactionStateRequest(_message.Message):
-    """Requests the state of a transactional id."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    TRANSACTIONAL_ID_FIELD_NUMBER: _builtins.int
-    transactional_id: _builtins.str
-    """Transactional id."""
-    def __init__(
-        self,
-        *,
-        transactional_id: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["transactional_id", b"transactional_id"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___GetTransactionStateRequest: _TypeAlias = GetTransactionStateRequest  # noqa: Y015
-
-@_typing.final
-class GetTransactionStateResponse(_message.Message):
-    """State of a transactional id."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    STATE_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def state(self) -> Global___TransactionState:
-        """Absent: unknown."""
-
-    def __init__(
-        self,
-        *,
-        state: Global___TransactionState | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_state", b"_state", "state", b"state"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_state", b"_state", "state", b"state"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType__state: _TypeAlias = _typing.Literal["state"]  # noqa: Y015
-    _WhichOneofArgType__state: _TypeAlias = _typing.Literal["_state", b"_state"]  # noqa: Y015
-    def WhichOneof(self, oneof_group: _WhichOneofArgType__state) -> _WhichOneofReturnType__state | None: ...
-
-Global___GetTransactionStateResponse: _TypeAlias = GetTransactionStateResponse  # noqa: Y015
-
-@_typing.final
-class PutTransactionStateRequest(_message.Message):
-    """Writes the state of a transactional id."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    STATE_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def state(self) -> Global___TransactionState:
-        """New state; `version` is the version it is based on, 0 for none."""
-
-    def __init__(
-        self,
-        *,
-        state: Global___TransactionState | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___PutTransactionStateRequest: _TypeAlias = PutTransactionStateRequest  # noqa: Y015
-
-@_typing.final
-class PutTransactionStateResponse(_message.Message):
-    """The state is written."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    VERSION_FIELD_NUMBER: _builtins.int
-    version: _builtins.int
-    """Version after the write."""
-    def __init__(
-        self,
-        *,
-        version: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___PutTransactionStateResponse: _TypeAlias = PutTransactionStateResponse  # noqa: Y015
 
 @_typing.final
 class LogEnd(_message.Message):

@@ -108,11 +108,6 @@ class ClusterMetadataServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeConfigsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeConfigsResponse.FromString,
                 _registered_method=True)
-        self.AlterPartition = channel.unary_unary(
-                '/aquifer.metadata.v1.ClusterMetadataService/AlterPartition',
-                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionRequest.SerializeToString,
-                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionResponse.FromString,
-                _registered_method=True)
         self.AlterPartitions = channel.unary_unary(
                 '/aquifer.metadata.v1.ClusterMetadataService/AlterPartitions',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionsRequest.SerializeToString,
@@ -177,16 +172,6 @@ class ClusterMetadataServiceStub:
                 '/aquifer.metadata.v1.ClusterMetadataService/ListGroups',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ListGroupsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ListGroupsResponse.FromString,
-                _registered_method=True)
-        self.GetTransactionState = channel.unary_unary(
-                '/aquifer.metadata.v1.ClusterMetadataService/GetTransactionState',
-                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GetTransactionStateRequest.SerializeToString,
-                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GetTransactionStateResponse.FromString,
-                _registered_method=True)
-        self.PutTransactionState = channel.unary_unary(
-                '/aquifer.metadata.v1.ClusterMetadataService/PutTransactionState',
-                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.PutTransactionStateRequest.SerializeToString,
-                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.PutTransactionStateResponse.FromString,
                 _registered_method=True)
 
 
@@ -337,23 +322,13 @@ class ClusterMetadataServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def AlterPartition(self, request, context):
-        """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
-        Deprecated: brokers call `AlterPartitions`.
-
-        Errors:
-        * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def AlterPartitions(self, request, context):
-        """Applies many `AlterPartition` changes in one transaction. Idempotent.
+        """Changes the in-sync replicas of partitions in one transaction, each by compare-and-set on its partition epoch. Idempotent.
 
-        Errors: none beyond the service's. Each result carries its own reason, as for `AlterPartition`.
+        Errors: none beyond the service's. Each result carries its own reason:
+        * PARTITION_NOT_FOUND: no such partition.
+        * NOT_LEADER, STALE_LEADER_EPOCH: the caller does not lead it in that epoch.
+        * CONCURRENT_UPDATE: the partition epoch has changed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -484,27 +459,6 @@ class ClusterMetadataServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def GetTransactionState(self, request, context):
-        """Reads the state of a transactional id.
-        Deprecated: brokers use `TransactionService`, whose state is separate.
-
-        Errors: only the common ones; a response without state means unknown.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def PutTransactionState(self, request, context):
-        """Writes the state of a transactional id; compare-and-set on its version.
-        Deprecated: brokers use `TransactionService`, whose state is separate.
-
-        Errors:
-        * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
 
 def add_ClusterMetadataServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -573,11 +527,6 @@ def add_ClusterMetadataServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeConfigsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.DescribeConfigsResponse.SerializeToString,
             ),
-            'AlterPartition': grpc.unary_unary_rpc_method_handler(
-                    servicer.AlterPartition,
-                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionRequest.FromString,
-                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionResponse.SerializeToString,
-            ),
             'AlterPartitions': grpc.unary_unary_rpc_method_handler(
                     servicer.AlterPartitions,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionsRequest.FromString,
@@ -642,16 +591,6 @@ def add_ClusterMetadataServiceServicer_to_server(servicer, server):
                     servicer.ListGroups,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ListGroupsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ListGroupsResponse.SerializeToString,
-            ),
-            'GetTransactionState': grpc.unary_unary_rpc_method_handler(
-                    servicer.GetTransactionState,
-                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GetTransactionStateRequest.FromString,
-                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GetTransactionStateResponse.SerializeToString,
-            ),
-            'PutTransactionState': grpc.unary_unary_rpc_method_handler(
-                    servicer.PutTransactionState,
-                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.PutTransactionStateRequest.FromString,
-                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.PutTransactionStateResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1025,33 +964,6 @@ class ClusterMetadataService:
             _registered_method=True)
 
     @staticmethod
-    def AlterPartition(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/aquifer.metadata.v1.ClusterMetadataService/AlterPartition',
-            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionRequest.SerializeToString,
-            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.AlterPartitionResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
     def AlterPartitions(request,
             target,
             options=(),
@@ -1392,60 +1304,6 @@ class ClusterMetadataService:
             '/aquifer.metadata.v1.ClusterMetadataService/ListGroups',
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ListGroupsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.ListGroupsResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def GetTransactionState(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/aquifer.metadata.v1.ClusterMetadataService/GetTransactionState',
-            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GetTransactionStateRequest.SerializeToString,
-            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.GetTransactionStateResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def PutTransactionState(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/aquifer.metadata.v1.ClusterMetadataService/PutTransactionState',
-            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.PutTransactionStateRequest.SerializeToString,
-            aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2.PutTransactionStateResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -7,7 +7,6 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as _cluster_metadat
 from collections import abc as _abc
 from grpc import aio as _aio
 import abc as _abc_1
-import builtins as _builtins
 import grpc as _grpc
 import sys
 import typing as _typing
@@ -16,11 +15,6 @@ if sys.version_info >= (3, 11):
     from typing import Self as _Self
 else:
     from typing_extensions import Self as _Self
-
-if sys.version_info >= (3, 13):
-    from warnings import deprecated as _deprecated
-else:
-    from typing_extensions import deprecated as _deprecated
 
 _T = _typing.TypeVar("_T")
 
@@ -131,21 +125,13 @@ class ClusterMetadataServiceStub:
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
     """
-    @_builtins.property
-    @_deprecated("""This method has been marked as deprecated using proto method options.""")
-    def AlterPartition(self) -> _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionRequest, _cluster_metadata_service_pb2.AlterPartitionResponse]:
-        """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
-        Deprecated: brokers call `AlterPartitions`.
-
-        Errors:
-        * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
-        """
     AlterPartitions: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionsRequest, _cluster_metadata_service_pb2.AlterPartitionsResponse]
-    """Applies many `AlterPartition` changes in one transaction. Idempotent.
+    """Changes the in-sync replicas of partitions in one transaction, each by compare-and-set on its partition epoch. Idempotent.
 
-    Errors: none beyond the service's. Each result carries its own reason, as for `AlterPartition`.
+    Errors: none beyond the service's. Each result carries its own reason:
+    * PARTITION_NOT_FOUND: no such partition.
+    * NOT_LEADER, STALE_LEADER_EPOCH: the caller does not lead it in that epoch.
+    * CONCURRENT_UPDATE: the partition epoch has changed.
     """
     ReportReplicas: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ReportReplicasRequest, _cluster_metadata_service_pb2.ReportReplicasResponse]
     """Records the state of a broker's replicas and holds the elections that follow from it. Outdated reports are ignored. Idempotent.
@@ -224,23 +210,6 @@ class ClusterMetadataServiceStub:
 
     Errors: only the common ones.
     """
-    @_builtins.property
-    @_deprecated("""This method has been marked as deprecated using proto method options.""")
-    def GetTransactionState(self) -> _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GetTransactionStateRequest, _cluster_metadata_service_pb2.GetTransactionStateResponse]:
-        """Reads the state of a transactional id.
-        Deprecated: brokers use `TransactionService`, whose state is separate.
-
-        Errors: only the common ones; a response without state means unknown.
-        """
-    @_builtins.property
-    @_deprecated("""This method has been marked as deprecated using proto method options.""")
-    def PutTransactionState(self) -> _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.PutTransactionStateRequest, _cluster_metadata_service_pb2.PutTransactionStateResponse]:
-        """Writes the state of a transactional id; compare-and-set on its version.
-        Deprecated: brokers use `TransactionService`, whose state is separate.
-
-        Errors:
-        * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
-        """
 
 @_typing.type_check_only
 class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
@@ -339,21 +308,13 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     Errors:
     * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
     """
-    @_builtins.property
-    @_deprecated("""This method has been marked as deprecated using proto method options.""")
-    def AlterPartition(self) -> _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionRequest, _cluster_metadata_service_pb2.AlterPartitionResponse]:  # type: ignore[override]
-        """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
-        Deprecated: brokers call `AlterPartitions`.
-
-        Errors:
-        * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
-        """
     AlterPartitions: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.AlterPartitionsRequest, _cluster_metadata_service_pb2.AlterPartitionsResponse]  # type: ignore[assignment]
-    """Applies many `AlterPartition` changes in one transaction. Idempotent.
+    """Changes the in-sync replicas of partitions in one transaction, each by compare-and-set on its partition epoch. Idempotent.
 
-    Errors: none beyond the service's. Each result carries its own reason, as for `AlterPartition`.
+    Errors: none beyond the service's. Each result carries its own reason:
+    * PARTITION_NOT_FOUND: no such partition.
+    * NOT_LEADER, STALE_LEADER_EPOCH: the caller does not lead it in that epoch.
+    * CONCURRENT_UPDATE: the partition epoch has changed.
     """
     ReportReplicas: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.ReportReplicasRequest, _cluster_metadata_service_pb2.ReportReplicasResponse]  # type: ignore[assignment]
     """Records the state of a broker's replicas and holds the elections that follow from it. Outdated reports are ignored. Idempotent.
@@ -432,23 +393,6 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
 
     Errors: only the common ones.
     """
-    @_builtins.property
-    @_deprecated("""This method has been marked as deprecated using proto method options.""")
-    def GetTransactionState(self) -> _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.GetTransactionStateRequest, _cluster_metadata_service_pb2.GetTransactionStateResponse]:  # type: ignore[override]
-        """Reads the state of a transactional id.
-        Deprecated: brokers use `TransactionService`, whose state is separate.
-
-        Errors: only the common ones; a response without state means unknown.
-        """
-    @_builtins.property
-    @_deprecated("""This method has been marked as deprecated using proto method options.""")
-    def PutTransactionState(self) -> _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.PutTransactionStateRequest, _cluster_metadata_service_pb2.PutTransactionStateResponse]:  # type: ignore[override]
-        """Writes the state of a transactional id; compare-and-set on its version.
-        Deprecated: brokers use `TransactionService`, whose state is separate.
-
-        Errors:
-        * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
-        """
 
 class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
     """Brokers, topics, leaders, settings, groups, producer ids and transactions, in PostgreSQL transactions.
@@ -623,31 +567,18 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         * `NOT_FOUND` (TOPIC_NOT_FOUND): no such topic.
         """
 
-    @_deprecated("""Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.\nDeprecated: brokers call `AlterPartitions`.\n\nErrors:\n* `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.\n* `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.\n* `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.""")
-    @_abc_1.abstractmethod
-    def AlterPartition(
-        self,
-        request: _cluster_metadata_service_pb2.AlterPartitionRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_cluster_metadata_service_pb2.AlterPartitionResponse, _abc.Awaitable[_cluster_metadata_service_pb2.AlterPartitionResponse]]:
-        """Changes the in-sync replicas of a partition; compare-and-set on its partition epoch.
-        Deprecated: brokers call `AlterPartitions`.
-
-        Errors:
-        * `NOT_FOUND` (PARTITION_NOT_FOUND): no such partition.
-        * `FAILED_PRECONDITION` (NOT_LEADER, STALE_LEADER_EPOCH): the caller does not lead it in that epoch.
-        * `ABORTED` (CONCURRENT_UPDATE): the partition epoch has changed.
-        """
-
     @_abc_1.abstractmethod
     def AlterPartitions(
         self,
         request: _cluster_metadata_service_pb2.AlterPartitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.AlterPartitionsResponse, _abc.Awaitable[_cluster_metadata_service_pb2.AlterPartitionsResponse]]:
-        """Applies many `AlterPartition` changes in one transaction. Idempotent.
+        """Changes the in-sync replicas of partitions in one transaction, each by compare-and-set on its partition epoch. Idempotent.
 
-        Errors: none beyond the service's. Each result carries its own reason, as for `AlterPartition`.
+        Errors: none beyond the service's. Each result carries its own reason:
+        * PARTITION_NOT_FOUND: no such partition.
+        * NOT_LEADER, STALE_LEADER_EPOCH: the caller does not lead it in that epoch.
+        * CONCURRENT_UPDATE: the partition epoch has changed.
         """
 
     @_abc_1.abstractmethod
@@ -797,33 +728,6 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         """Lists groups that have offsets.
 
         Errors: only the common ones.
-        """
-
-    @_deprecated("""Reads the state of a transactional id.\nDeprecated: brokers use `TransactionService`, whose state is separate.\n\nErrors: only the common ones; a response without state means unknown.""")
-    @_abc_1.abstractmethod
-    def GetTransactionState(
-        self,
-        request: _cluster_metadata_service_pb2.GetTransactionStateRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_cluster_metadata_service_pb2.GetTransactionStateResponse, _abc.Awaitable[_cluster_metadata_service_pb2.GetTransactionStateResponse]]:
-        """Reads the state of a transactional id.
-        Deprecated: brokers use `TransactionService`, whose state is separate.
-
-        Errors: only the common ones; a response without state means unknown.
-        """
-
-    @_deprecated("""Writes the state of a transactional id; compare-and-set on its version.\nDeprecated: brokers use `TransactionService`, whose state is separate.\n\nErrors:\n* `ABORTED` (CONCURRENT_UPDATE): the version has changed.""")
-    @_abc_1.abstractmethod
-    def PutTransactionState(
-        self,
-        request: _cluster_metadata_service_pb2.PutTransactionStateRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_cluster_metadata_service_pb2.PutTransactionStateResponse, _abc.Awaitable[_cluster_metadata_service_pb2.PutTransactionStateResponse]]:
-        """Writes the state of a transactional id; compare-and-set on its version.
-        Deprecated: brokers use `TransactionService`, whose state is separate.
-
-        Errors:
-        * `ABORTED` (CONCURRENT_UPDATE): the version has changed.
         """
 
 def add_ClusterMetadataServiceServicer_to_server(servicer: ClusterMetadataServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -155,7 +155,7 @@ class DescribeRecoveryResponse(_message.Message):
     outdated: _builtins.bool
     """The database was found to be older than the stored manifest."""
     revision: _builtins.int
-    """Changes with `version`, unless that only begins a WAL epoch. 0 from release 0.4.0 and earlier."""
+    """Changes with `version`, unless that only begins a WAL epoch."""
     @_builtins.property
     def awaited_brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers whose reports a recovery is waiting for. -1 stands for the last `RestoreJournal`."""
@@ -626,7 +626,7 @@ class RestoreJournalRequest(_message.Message):
 
     @_builtins.property
     def read_files(self) -> Global___ReadWalFiles:
-        """Set in the last part, except by release 0.7.0 or earlier."""
+        """Set in the last part. A command of `previous_release` leaves it out."""
 
     def __init__(
         self,

@@ -80,7 +80,7 @@ class ConversionReport(_message.Message):
     target_offset: _builtins.int
     """The phase needs the records before this offset tiered."""
     has_whole_log: _builtins.bool
-    """The leader's disk has the log from its start, so that its segments in the store are only copies. Unset by release 0.4.0."""
+    """The leader's disk has the log from its start, so that its segments in the store are only copies."""
     def __init__(
         self,
         *,

@@ -67,7 +67,7 @@ class GroupLagServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListConsumedTopics(self, request, context):
-        """Selects the topics in which some group has a position, so that a leader need not send the ends of the others. Since 0.5.0.
+        """Selects the topics in which some group has a position, so that a leader need not send the ends of the others.
 
         Errors: none beyond the service's.
         """

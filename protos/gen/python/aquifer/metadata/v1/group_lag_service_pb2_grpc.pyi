@@ -43,7 +43,7 @@ class GroupLagServiceStub:
     Errors: none beyond the service's.
     """
     ListConsumedTopics: _grpc.UnaryUnaryMultiCallable[_group_lag_service_pb2.ListConsumedTopicsRequest, _group_lag_service_pb2.ListConsumedTopicsResponse]
-    """Selects the topics in which some group has a position, so that a leader need not send the ends of the others. Since 0.5.0.
+    """Selects the topics in which some group has a position, so that a leader need not send the ends of the others.
 
     Errors: none beyond the service's.
     """
@@ -63,7 +63,7 @@ class GroupLagServiceAsyncStub(GroupLagServiceStub):
     Errors: none beyond the service's.
     """
     ListConsumedTopics: _aio.UnaryUnaryMultiCallable[_group_lag_service_pb2.ListConsumedTopicsRequest, _group_lag_service_pb2.ListConsumedTopicsResponse]  # type: ignore[assignment]
-    """Selects the topics in which some group has a position, so that a leader need not send the ends of the others. Since 0.5.0.
+    """Selects the topics in which some group has a position, so that a leader need not send the ends of the others.
 
     Errors: none beyond the service's.
     """
@@ -92,7 +92,7 @@ class GroupLagServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _group_lag_service_pb2.ListConsumedTopicsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_group_lag_service_pb2.ListConsumedTopicsResponse, _abc.Awaitable[_group_lag_service_pb2.ListConsumedTopicsResponse]]:
-        """Selects the topics in which some group has a position, so that a leader need not send the ends of the others. Since 0.5.0.
+        """Selects the topics in which some group has a position, so that a leader need not send the ends of the others.
 
         Errors: none beyond the service's.
         """

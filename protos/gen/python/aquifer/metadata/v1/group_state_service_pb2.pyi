@@ -103,7 +103,7 @@ class ListGroupStatesRequest(_message.Message):
     after: _builtins.str
     """The last group id of the previous page."""
     share_topic_id: _builtins.str
-    """If not empty, only groups with share state in this topic are listed. A service before 0.5.0 lists all."""
+    """If not empty, only groups with share state in this topic are listed."""
     def __init__(
         self,
         *,

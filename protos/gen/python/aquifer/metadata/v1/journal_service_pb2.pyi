@@ -436,7 +436,7 @@ class ClaimShardsRequest(_message.Message):
     """Why the caller cannot work; usually empty. It then gets and renews no lease while another coordinator can work."""
     @_builtins.property
     def shards(self) -> Global___ShardClaim:
-        """Without it, the caller wants the only shard, to which `problem` applies. Ignored before 0.5.0."""
+        """Without it, the caller wants the only shard, to which `problem` applies."""
 
     def __init__(
         self,
@@ -722,10 +722,10 @@ class ListCoordinatedLogsRequest(_message.Message):
     shard: _builtins.int
     """Shard."""
     brief: _builtins.bool
-    """Replaces each producer snapshot of over 1,024 bytes by a stub: two bytes 0xFF, and its size in eight. Ignored before 0.5.0."""
+    """Replaces each producer snapshot of over 1,024 bytes by a stub: two bytes 0xFF, and its size in eight."""
     quiet_ms: _builtins.int
     """If positive, `keys` is ignored. The response is brief, and has up to 2,000 logs with producers of which none was stored in this
-    many milliseconds. Ignored before 0.5.0.
+    many milliseconds.
     """
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
@@ -866,7 +866,7 @@ class PutCheckpointRequest(_message.Message):
     """Logs and chunks in all messages, so that an incomplete checkpoint is refused."""
     packed: _builtins.bytes
     """The next piece of further logs and chunks, as in `aquifer_core.journal.packed_checkpoint`. Such a log may have only the producers that
-    changed. A service before 0.5.0 refuses the checkpoint as incomplete.
+    changed.
     """
     @_builtins.property
     def lease(self) -> Global___ShardLease:

@@ -121,7 +121,8 @@ class JournalServiceServicer:
         """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
         Errors:
-        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Upgrade the caller.
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Also if the caller is too
+        old for the cluster level.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -198,7 +199,6 @@ class JournalServiceServicer:
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended.
-        * `INVALID_ARGUMENT` (INVALID_REQUEST): also if a log has only its changed producers while a replica before 0.5.0 runs. Send all of them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -49,7 +49,8 @@ class JournalServiceStub:
     """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
     Errors:
-    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Upgrade the caller.
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Also if the caller is too
+      old for the cluster level.
     """
     ReleaseShard: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.ReleaseShardRequest, _journal_service_pb2.ReleaseShardResponse]
     """Ends a lease, so that a standby need not wait for its expiry, and directs brokers to a standby.
@@ -94,7 +95,6 @@ class JournalServiceStub:
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended.
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): also if a log has only its changed producers while a replica before 0.5.0 runs. Send all of them.
     """
     DescribeEpochUse: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.DescribeEpochUseRequest, _journal_service_pb2.DescribeEpochUseResponse]
     """Says which WAL epochs are needed, from one snapshot.
@@ -123,7 +123,8 @@ class JournalServiceAsyncStub(JournalServiceStub):
     """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
     Errors:
-    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Upgrade the caller.
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Also if the caller is too
+      old for the cluster level.
     """
     ReleaseShard: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.ReleaseShardRequest, _journal_service_pb2.ReleaseShardResponse]  # type: ignore[assignment]
     """Ends a lease, so that a standby need not wait for its expiry, and directs brokers to a standby.
@@ -168,7 +169,6 @@ class JournalServiceAsyncStub(JournalServiceStub):
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended.
-    * `INVALID_ARGUMENT` (INVALID_REQUEST): also if a log has only its changed producers while a replica before 0.5.0 runs. Send all of them.
     """
     DescribeEpochUse: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.DescribeEpochUseRequest, _journal_service_pb2.DescribeEpochUseResponse]  # type: ignore[assignment]
     """Says which WAL epochs are needed, from one snapshot.
@@ -206,7 +206,8 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
         Errors:
-        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Upgrade the caller.
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Also if the caller is too
+          old for the cluster level.
         """
 
     @_abc_1.abstractmethod
@@ -299,7 +300,6 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended.
-        * `INVALID_ARGUMENT` (INVALID_REQUEST): also if a log has only its changed producers while a replica before 0.5.0 runs. Send all of them.
         """
 
     @_abc_1.abstractmethod

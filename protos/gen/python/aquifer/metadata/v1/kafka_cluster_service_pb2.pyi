@@ -89,6 +89,7 @@ class KafkaBrokerReport(_message.Message):
     ZONE_FIELD_NUMBER: _builtins.int
     REACHED_LIMITS_FIELD_NUMBER: _builtins.int
     HAS_AUTHORIZER_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Kafka's cluster id."""
     broker_id: _builtins.int
@@ -106,18 +107,20 @@ class KafkaBrokerReport(_message.Message):
     watch_failing_ms: _builtins.int
     """For how long, not counting the time in which reports failed too."""
     kafka_version: _builtins.str
-    """The broker's release as it logs it, or `unknown`. Empty from a plugin before 0.5.0, which does not shield it from Kafka's faults."""
+    """The broker's release as it logs it, or `unknown`."""
     zone: _builtins.str
-    """The zone whose storage replicas the plugin prefers. It is empty without one, and in release 0.6.0 or earlier."""
+    """The zone whose storage replicas the plugin prefers. It is empty without one."""
     has_authorizer: _builtins.bool
-    """The broker has an `authorizer.class.name`. Unset if the plugin cannot read that, and by release 0.7.0 or earlier."""
+    """The broker has an `authorizer.class.name`. Unset if the plugin cannot read that, or is below cluster level 2."""
+    level: _builtins.int
+    """The highest cluster level that the plugin supports. Unset means 1."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedTopic]:
         """The tiered topics of which it has a replica."""
 
     @_builtins.property
     def shield_problems(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """What each shield lacks in this Kafka, by the key of its fault; empty for one that works. A plugin before 0.6.0 has no entries."""
+        """What each shield lacks in this Kafka, by the key of its fault; empty for one that works."""
 
     @_builtins.property
     def unreachable(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.UnreachablePeer]:
@@ -145,10 +148,11 @@ class KafkaBrokerReport(_message.Message):
         zone: _builtins.str = ...,
         reached_limits: _abc.Iterable[_builtins.str] | None = ...,
         has_authorizer: _builtins.bool | None = ...,
+        level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_has_authorizer", b"_has_authorizer", "has_authorizer", b"has_authorizer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_authorizer", b"_has_authorizer", "broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "has_authorizer", b"has_authorizer", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reached_limits", b"reached_limits", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_has_authorizer", b"_has_authorizer", "broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "has_authorizer", b"has_authorizer", "kafka_version", b"kafka_version", "level", b"level", "pending_deletions", b"pending_deletions", "reached_limits", b"reached_limits", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__has_authorizer: _TypeAlias = _typing.Literal["has_authorizer"]  # noqa: Y015
     _WhichOneofArgType__has_authorizer: _TypeAlias = _typing.Literal["_has_authorizer", b"_has_authorizer"]  # noqa: Y015
@@ -323,7 +327,7 @@ class ReportedLog(_message.Message):
     """The highest timestamp in the active segment, but only if it is over an hour in the future."""
     @_builtins.property
     def latest_epochs(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
-        """Start offset by leader epoch, from the epoch of `highest_remote_offset` on; at most the last 64, or 8 from release 0.4.0."""
+        """Start offset by leader epoch, from the epoch of `highest_remote_offset` on; at most the last 64."""
 
     @_builtins.property
     def diverged_lineage(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:

@@ -103,7 +103,8 @@ class KafkaClusterServiceServicer:
     def ClaimKafkaTopics(self, request, context):
         """Gives a cluster the topics that have no owner yet. The plugin changes no segment of a topic that another cluster owns.
 
-        Errors: none beyond the service's.
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the plugin is too old for the cluster level.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

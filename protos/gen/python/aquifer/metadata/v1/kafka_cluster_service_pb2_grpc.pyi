@@ -50,7 +50,8 @@ class KafkaClusterServiceStub:
     ClaimKafkaTopics: _grpc.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.ClaimKafkaTopicsRequest, _kafka_cluster_service_pb2.ClaimKafkaTopicsResponse]
     """Gives a cluster the topics that have no owner yet. The plugin changes no segment of a topic that another cluster owns.
 
-    Errors: none beyond the service's.
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the plugin is too old for the cluster level.
     """
     RecordEmptyTransactionIndexes: _grpc.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.RecordEmptyTransactionIndexesRequest, _kafka_cluster_service_pb2.RecordEmptyTransactionIndexesResponse]
     """Sets `txn_index_empty` of a cluster's finished segments, after the plugin has found that they have no transaction index. Other
@@ -96,7 +97,8 @@ class KafkaClusterServiceAsyncStub(KafkaClusterServiceStub):
     ClaimKafkaTopics: _aio.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.ClaimKafkaTopicsRequest, _kafka_cluster_service_pb2.ClaimKafkaTopicsResponse]  # type: ignore[assignment]
     """Gives a cluster the topics that have no owner yet. The plugin changes no segment of a topic that another cluster owns.
 
-    Errors: none beyond the service's.
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the plugin is too old for the cluster level.
     """
     RecordEmptyTransactionIndexes: _aio.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.RecordEmptyTransactionIndexesRequest, _kafka_cluster_service_pb2.RecordEmptyTransactionIndexesResponse]  # type: ignore[assignment]
     """Sets `txn_index_empty` of a cluster's finished segments, after the plugin has found that they have no transaction index. Other
@@ -157,7 +159,8 @@ class KafkaClusterServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_kafka_cluster_service_pb2.ClaimKafkaTopicsResponse, _abc.Awaitable[_kafka_cluster_service_pb2.ClaimKafkaTopicsResponse]]:
         """Gives a cluster the topics that have no owner yet. The plugin changes no segment of a topic that another cluster owns.
 
-        Errors: none beyond the service's.
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the plugin is too old for the cluster level.
         """
 
     @_abc_1.abstractmethod

@@ -220,7 +220,7 @@ class PromotedTopic(_message.Message):
 
     @_builtins.property
     def end_offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The end offset that was copied of each partition. Release 0.5.0 has recorded none."""
+        """The end offset that was copied of each partition. Stored by 0.5.0: none."""
 
     def __init__(
         self,
@@ -1553,7 +1553,7 @@ class ReadClientSettingsResponse(_message.Message):
     UNWRITABLE_TOPICS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def brokers(self) -> _containers.MessageMap[_builtins.int, Global___ClientSettings]:
-        """What each live broker has registered, with its dynamic configs. A release before 0.7.0 registers only defaults of topics."""
+        """What each live broker has registered, with its dynamic configs."""
 
     @_builtins.property
     def groups(self) -> _containers.MessageMap[_builtins.str, Global___ClientSettings]:

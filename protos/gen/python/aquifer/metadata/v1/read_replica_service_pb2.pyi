@@ -39,7 +39,7 @@ class SourceTopic(_message.Message):
     leader_epoch: _builtins.int
     """The highest leader epoch in its segments."""
     is_protected: _builtins.bool
-    """The source has ACLs that may keep a client from reading it. Unset if its brokers have not said, and by release 0.7.0."""
+    """The source has ACLs that may keep a client from reading it. Unset if its brokers have not said, or it is below cluster level 2."""
     def __init__(
         self,
         *,
@@ -191,7 +191,7 @@ class SourceRange(_message.Message):
     unknown: _builtins.bool
     """The database does not know the partition, or no leader of Apache Kafka has reported it. The other fields then mean nothing."""
     leader_epoch: _builtins.int
-    """The epoch of its latest known leader. Unset for a topic that only read replicas have, and by release 0.4.0."""
+    """The epoch of its latest known leader. Unset for a topic that only read replicas have."""
     @_builtins.property
     def gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
         """Recorded losses."""

@@ -603,7 +603,7 @@ class ListRemoteLogSegmentsRequest(_message.Message):
     leader_epoch: _builtins.int
     """Only segments of this leader epoch; absent: all."""
     from_start_offset: _builtins.int
-    """Without a leader epoch, omit segments that start below this offset. Older services ignore this field."""
+    """Without a leader epoch, omit segments that start below this offset."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""

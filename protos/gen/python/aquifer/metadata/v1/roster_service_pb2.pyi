@@ -35,6 +35,7 @@ class ServiceReplica(_message.Message):
     REPORTED_AGO_MS_FIELD_NUMBER: _builtins.int
     IS_REPLACED_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """`storage`, `metadata`, `manager`, `coordinator` or `broker`."""
     name: _builtins.str
@@ -51,6 +52,8 @@ class ServiceReplica(_message.Message):
     """In a response: it is stopped or silent, and a later replica has taken its place."""
     version: _builtins.str
     """Its release of Aquifer."""
+    level: _builtins.int
+    """The highest cluster level that it supports. Unset means 1."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Each `host:port` at which it may be called. The first is shown."""
@@ -72,10 +75,11 @@ class ServiceReplica(_message.Message):
         reported_ago_ms: _builtins.int = ...,
         is_replaced: _builtins.bool = ...,
         version: _builtins.str = ...,
+        level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "host", b"host", "is_replaced", b"is_replaced", "name", b"name", "reported_ago_ms", b"reported_ago_ms", "service", b"service", "state", b"state", "unreachable", b"unreachable", "version", b"version", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "host", b"host", "is_replaced", b"is_replaced", "level", b"level", "name", b"name", "reported_ago_ms", b"reported_ago_ms", "service", b"service", "state", b"state", "unreachable", b"unreachable", "version", b"version", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -151,6 +155,13 @@ class DescribeRosterResponse(_message.Message):
 
     REPLICAS_FIELD_NUMBER: _builtins.int
     FINDINGS_FIELD_NUMBER: _builtins.int
+    CLUSTER_LEVEL_FIELD_NUMBER: _builtins.int
+    LATEST_LEVEL_FIELD_NUMBER: _builtins.int
+    BEHIND_FIELD_NUMBER: _builtins.int
+    cluster_level: _builtins.int
+    """The cluster level: every process can use the stored formats and calls of this level."""
+    latest_level: _builtins.int
+    """The highest level that this replica of the metadata service supports."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceReplica]:
         """By name."""
@@ -159,15 +170,22 @@ class DescribeRosterResponse(_message.Message):
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Finding]:
         """What their reports and those of Apache Kafka's brokers show to be wrong."""
 
+    @_builtins.property
+    def behind(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the processes that lack `latest_level`."""
+
     def __init__(
         self,
         *,
         replicas: _abc.Iterable[Global___ServiceReplica] | None = ...,
         findings: _abc.Iterable[_health_pb2.Finding] | None = ...,
+        cluster_level: _builtins.int = ...,
+        latest_level: _builtins.int = ...,
+        behind: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["findings", b"findings", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind", b"behind", "cluster_level", b"cluster_level", "findings", b"findings", "latest_level", b"latest_level", "replicas", b"replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

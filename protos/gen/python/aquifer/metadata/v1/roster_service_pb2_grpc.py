@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class RosterServiceStub:
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
-    depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. The cluster level rises by it, but no
+    lease or choice of a replica depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -56,8 +56,8 @@ class RosterServiceStub:
 
 
 class RosterServiceServicer:
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
-    depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. The cluster level rises by it, but no
+    lease or choice of a replica depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -68,6 +68,8 @@ class RosterServiceServicer:
 
         Errors:
         * `INVALID_ARGUMENT`: the report is incomplete or too large, or too many processes report.
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the process is too old for the cluster level, which is in the metadata `clusterLevel`.
+        The report is stored all the same.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -118,8 +120,8 @@ def add_RosterServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RosterService:
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
-    depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. The cluster level rises by it, but no
+    lease or choice of a replica depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """

@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class RosterServiceStub:
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
-    depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. The cluster level rises by it, but no
+    lease or choice of a replica depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -43,6 +43,8 @@ class RosterServiceStub:
 
     Errors:
     * `INVALID_ARGUMENT`: the report is incomplete or too large, or too many processes report.
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the process is too old for the cluster level, which is in the metadata `clusterLevel`.
+      The report is stored all the same.
     """
     DescribeRoster: _grpc.UnaryUnaryMultiCallable[_roster_service_pb2.DescribeRosterRequest, _roster_service_pb2.DescribeRosterResponse]
     """Lists the replicas that have reported in the last 30 days, and what is wrong with them.
@@ -57,8 +59,8 @@ class RosterServiceStub:
 
 @_typing.type_check_only
 class RosterServiceAsyncStub(RosterServiceStub):
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
-    depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. The cluster level rises by it, but no
+    lease or choice of a replica depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -70,6 +72,8 @@ class RosterServiceAsyncStub(RosterServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT`: the report is incomplete or too large, or too many processes report.
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the process is too old for the cluster level, which is in the metadata `clusterLevel`.
+      The report is stored all the same.
     """
     DescribeRoster: _aio.UnaryUnaryMultiCallable[_roster_service_pb2.DescribeRosterRequest, _roster_service_pb2.DescribeRosterResponse]  # type: ignore[assignment]
     """Lists the replicas that have reported in the last 30 days, and what is wrong with them.
@@ -83,8 +87,8 @@ class RosterServiceAsyncStub(RosterServiceStub):
     """
 
 class RosterServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
-    depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. The cluster level rises by it, but no
+    lease or choice of a replica depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -100,6 +104,8 @@ class RosterServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT`: the report is incomplete or too large, or too many processes report.
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the process is too old for the cluster level, which is in the metadata `clusterLevel`.
+          The report is stored all the same.
         """
 
     @_abc_1.abstractmethod

@@ -262,7 +262,7 @@ class DeletedTopic(_message.Message):
     size_bytes: _builtins.int
     """Bytes of their `.log` files."""
     restored_from: _builtins.str
-    """For a topic that `ReserveRestoredTopic` has made, the id of the topic whose segments it gets."""
+    """For a topic that a restore has reserved, the id of the topic whose segments it gets."""
     offsets: _builtins.int
     """With the sizes, the number of offsets in its logs as last recorded. Its leaders may know of more."""
     missing_offsets: _builtins.int
@@ -402,7 +402,7 @@ class ReleaseDeletedTopicsRequest(_message.Message):
 
     @_builtins.property
     def deleted_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
-        """By id, the deletion that is meant. A topic that was restored and deleted again stays. Older services ignore this field."""
+        """By id, the deletion that is meant. A topic that was restored and deleted again stays."""
 
     def __init__(
         self,
@@ -682,38 +682,8 @@ class RaiseKeptStartsResponse(_message.Message):
 Global___RaiseKeptStartsResponse: _TypeAlias = RaiseKeptStartsResponse  # noqa: Y015
 
 @_typing.final
-class ReserveRestoredTopicRequest(_message.Message):
-    """Request for a topic id."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    SOURCE_TOPIC_ID_FIELD_NUMBER: _builtins.int
-    PARTITIONS_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    """Name of the new topic."""
-    source_topic_id: _builtins.str
-    """Id of the topic whose segments it gets; empty to continue the restore that has reserved the name."""
-    partitions: _builtins.int
-    """Its minimum number of partitions."""
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-        source_topic_id: _builtins.str = ...,
-        partitions: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "partitions", b"partitions", "source_topic_id", b"source_topic_id"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___ReserveRestoredTopicRequest: _TypeAlias = ReserveRestoredTopicRequest  # noqa: Y015
-
-@_typing.final
 class ReserveRestoredTopicResponse(_message.Message):
-    """The topic id."""
+    """The topic that a restore has reserved."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -81,11 +81,6 @@ class TrashServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsResponse.FromString,
                 _registered_method=True)
-        self.ReserveRestoredTopic = channel.unary_unary(
-                '/aquifer.metadata.v1.TrashService/ReserveRestoredTopic',
-                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicRequest.SerializeToString,
-                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicResponse.FromString,
-                _registered_method=True)
         self.RecordRestoredSegments = channel.unary_unary(
                 '/aquifer.metadata.v1.TrashService/RecordRestoredSegments',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsRequest.SerializeToString,
@@ -198,23 +193,8 @@ class TrashServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def ReserveRestoredTopic(self, request, context):
-        """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
-
-        For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
-
-        Errors:
-        * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve it has a topic with the name.
-        * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
-        * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
-        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def RecordRestoredSegments(self, request, context):
-        """Records segments as finished, all or none. They must be new, belong to one partition of a topic that `ReserveRestoredTopic` has made,
+        """Records segments as finished, all or none. They must be new, belong to one partition of a topic that a restore has reserved,
         and follow its finished segments and each other without an overlap. The caller adds any others one by one.
 
         Errors:
@@ -237,9 +217,14 @@ class TrashServiceServicer:
         """Records a restore or an erasure, which the storage services then carry out. An erasure replaces an unfinished one of its topic,
         and a restore joins an unfinished one with the same new name.
 
+        A restore reserves the id of its new topic. For broker nodes that topic enters the trash, so that no broker sees it before it has
+        all its segments.
+
         Errors:
         * `FAILED_PRECONDITION` (NOT_READY): another restore of the topic, or to the new name, has not finished.
-        * For a restore, those of `ReserveRestoredTopic`.
+        * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve the restored topic has a topic with the name.
+        * `INVALID_ARGUMENT` (INVALID_TOPIC): the new name is not legal.
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): a restore needs segment metadata in PostgreSQL, but it is in the metadata topic.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -307,11 +292,6 @@ def add_TrashServiceServicer_to_server(servicer, server):
                     servicer.RaiseKeptStarts,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsResponse.SerializeToString,
-            ),
-            'ReserveRestoredTopic': grpc.unary_unary_rpc_method_handler(
-                    servicer.ReserveRestoredTopic,
-                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicRequest.FromString,
-                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicResponse.SerializeToString,
             ),
             'RecordRestoredSegments': grpc.unary_unary_rpc_method_handler(
                     servicer.RecordRestoredSegments,
@@ -562,33 +542,6 @@ class TrashService:
             '/aquifer.metadata.v1.TrashService/RaiseKeptStarts',
             aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def ReserveRestoredTopic(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/aquifer.metadata.v1.TrashService/ReserveRestoredTopic',
-            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicRequest.SerializeToString,
-            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicResponse.FromString,
             options,
             channel_credentials,
             insecure,

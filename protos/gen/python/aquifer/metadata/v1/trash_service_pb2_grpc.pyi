@@ -83,19 +83,8 @@ class TrashServiceStub:
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
     """
-    ReserveRestoredTopic: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.ReserveRestoredTopicRequest, _trash_service_pb2.ReserveRestoredTopicResponse]
-    """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
-
-    For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
-
-    Errors:
-    * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve it has a topic with the name.
-    * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
-    * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
-    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
-    """
     RecordRestoredSegments: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.RecordRestoredSegmentsRequest, _trash_service_pb2.RecordRestoredSegmentsResponse]
-    """Records segments as finished, all or none. They must be new, belong to one partition of a topic that `ReserveRestoredTopic` has made,
+    """Records segments as finished, all or none. They must be new, belong to one partition of a topic that a restore has reserved,
     and follow its finished segments and each other without an overlap. The caller adds any others one by one.
 
     Errors:
@@ -110,9 +99,14 @@ class TrashServiceStub:
     """Records a restore or an erasure, which the storage services then carry out. An erasure replaces an unfinished one of its topic,
     and a restore joins an unfinished one with the same new name.
 
+    A restore reserves the id of its new topic. For broker nodes that topic enters the trash, so that no broker sees it before it has
+    all its segments.
+
     Errors:
     * `FAILED_PRECONDITION` (NOT_READY): another restore of the topic, or to the new name, has not finished.
-    * For a restore, those of `ReserveRestoredTopic`.
+    * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve the restored topic has a topic with the name.
+    * `INVALID_ARGUMENT` (INVALID_TOPIC): the new name is not legal.
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): a restore needs segment metadata in PostgreSQL, but it is in the metadata topic.
     """
     ListTrashRequests: _grpc.UnaryStreamMultiCallable[_trash_service_pb2.ListTrashRequestsRequest, _trash_service_pb2.ListTrashRequestsResponse]
     """Lists restores and erasures. Finished ones are kept for at least a day.
@@ -182,19 +176,8 @@ class TrashServiceAsyncStub(TrashServiceStub):
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
     """
-    ReserveRestoredTopic: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.ReserveRestoredTopicRequest, _trash_service_pb2.ReserveRestoredTopicResponse]  # type: ignore[assignment]
-    """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
-
-    For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
-
-    Errors:
-    * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve it has a topic with the name.
-    * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
-    * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
-    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
-    """
     RecordRestoredSegments: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.RecordRestoredSegmentsRequest, _trash_service_pb2.RecordRestoredSegmentsResponse]  # type: ignore[assignment]
-    """Records segments as finished, all or none. They must be new, belong to one partition of a topic that `ReserveRestoredTopic` has made,
+    """Records segments as finished, all or none. They must be new, belong to one partition of a topic that a restore has reserved,
     and follow its finished segments and each other without an overlap. The caller adds any others one by one.
 
     Errors:
@@ -209,9 +192,14 @@ class TrashServiceAsyncStub(TrashServiceStub):
     """Records a restore or an erasure, which the storage services then carry out. An erasure replaces an unfinished one of its topic,
     and a restore joins an unfinished one with the same new name.
 
+    A restore reserves the id of its new topic. For broker nodes that topic enters the trash, so that no broker sees it before it has
+    all its segments.
+
     Errors:
     * `FAILED_PRECONDITION` (NOT_READY): another restore of the topic, or to the new name, has not finished.
-    * For a restore, those of `ReserveRestoredTopic`.
+    * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve the restored topic has a topic with the name.
+    * `INVALID_ARGUMENT` (INVALID_TOPIC): the new name is not legal.
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): a restore needs segment metadata in PostgreSQL, but it is in the metadata topic.
     """
     ListTrashRequests: _aio.UnaryStreamMultiCallable[_trash_service_pb2.ListTrashRequestsRequest, _trash_service_pb2.ListTrashRequestsResponse]  # type: ignore[assignment]
     """Lists restores and erasures. Finished ones are kept for at least a day.
@@ -328,29 +316,12 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
-    def ReserveRestoredTopic(
-        self,
-        request: _trash_service_pb2.ReserveRestoredTopicRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_trash_service_pb2.ReserveRestoredTopicResponse, _abc.Awaitable[_trash_service_pb2.ReserveRestoredTopicResponse]]:
-        """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
-
-        For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
-
-        Errors:
-        * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve it has a topic with the name.
-        * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
-        * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
-        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
-        """
-
-    @_abc_1.abstractmethod
     def RecordRestoredSegments(
         self,
         request: _trash_service_pb2.RecordRestoredSegmentsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_trash_service_pb2.RecordRestoredSegmentsResponse, _abc.Awaitable[_trash_service_pb2.RecordRestoredSegmentsResponse]]:
-        """Records segments as finished, all or none. They must be new, belong to one partition of a topic that `ReserveRestoredTopic` has made,
+        """Records segments as finished, all or none. They must be new, belong to one partition of a topic that a restore has reserved,
         and follow its finished segments and each other without an overlap. The caller adds any others one by one.
 
         Errors:
@@ -377,9 +348,14 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         """Records a restore or an erasure, which the storage services then carry out. An erasure replaces an unfinished one of its topic,
         and a restore joins an unfinished one with the same new name.
 
+        A restore reserves the id of its new topic. For broker nodes that topic enters the trash, so that no broker sees it before it has
+        all its segments.
+
         Errors:
         * `FAILED_PRECONDITION` (NOT_READY): another restore of the topic, or to the new name, has not finished.
-        * For a restore, those of `ReserveRestoredTopic`.
+        * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve the restored topic has a topic with the name.
+        * `INVALID_ARGUMENT` (INVALID_TOPIC): the new name is not legal.
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): a restore needs segment metadata in PostgreSQL, but it is in the metadata topic.
         """
 
     @_abc_1.abstractmethod

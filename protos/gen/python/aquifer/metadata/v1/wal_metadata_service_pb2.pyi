@@ -519,11 +519,8 @@ class DescribeCoordinatorsResponse(_message.Message):
     ADDRESSES_FIELD_NUMBER: _builtins.int
     TOPICS_WITHOUT_LOG_FIELD_NUMBER: _builtins.int
     IMPEDIMENTS_FIELD_NUMBER: _builtins.int
-    OLDER_PROCESS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
-    older_process: _builtins.str
-    """A process of an earlier release, because of which no shard is added; usually empty."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Addresses of the owners and standbys that have claimed shards within the length of a lease."""
@@ -543,11 +540,10 @@ class DescribeCoordinatorsResponse(_message.Message):
         addresses: _abc.Iterable[_builtins.str] | None = ...,
         topics_without_log: _abc.Iterable[_builtins.str] | None = ...,
         impediments: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
-        older_process: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "cluster_id", b"cluster_id", "impediments", b"impediments", "older_process", b"older_process", "topics_without_log", b"topics_without_log"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "cluster_id", b"cluster_id", "impediments", b"impediments", "topics_without_log", b"topics_without_log"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -20,6 +20,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteStorageUnavailableError,
 )
+from aquifer_core.upgrade import previous_release
 from sqlalchemy import Connection, event, text
 from sqlalchemy.exc import DBAPIError, OperationalError, PendingRollbackError
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -35,6 +36,7 @@ from aquifer_metadata.adapters.postgres.engine.session import (
     is_pooled,
 )
 from aquifer_metadata.adapters.postgres.tables import metadata
+from aquifer_metadata.adapters.postgres.upgrade_check import check_may_migrate
 
 logger = structlog.get_logger(__name__)
 
@@ -79,13 +81,16 @@ async def migrate(
 
     Raises:
         InvalidConfigurationError: PostgreSQL is too old, or the revision is unknown.
-        PreconditionError: the schema is newer than this service knows, another migration holds the lock, or a table is in
-            use for longer than the lock timeout.
+        PreconditionError: the schema is newer than this service knows, a process before the previous release runs, another
+            migration holds the lock, or a table is in use for longer than the lock timeout.
         RemoteStorageUnavailableError: PostgreSQL is unavailable or the connection was lost; a retry resumes.
     """
     async with Database(options) as database:
         (await database.read(describe_server)).check()
         current = await database.read(lambda connection: connection.run_sync(_current_revision))
+        target = head_revision() if revision == "head" else revision
+        if current is not None and current < target > previous_release.SCHEMA and target != "base":
+            await check_may_migrate(database, current)
     if revision == "head" and current == head_revision():
         logger.info("schema_migrated", revision=revision)
         return

@@ -204,7 +204,9 @@ cluster = _table(
     Column("defaults_change_at", DateTime(timezone=True)),
     # When the deletion of the last forgotten topic finished.
     Column("forgotten_ms", BigInteger, nullable=False, server_default="0"),
-    # Always true. Replicas of 0.7.0 and earlier read it while they serve beside newer ones.
+    # The cluster level; see `aquifer_core.upgrade.level`.
+    Column("level", Integer, nullable=False, server_default="1"),
+    # Always true, and only for `previous_release`.
     Column("trash_by_default", Boolean, nullable=False, server_default="true"),
     # The number of versions that only began a WAL epoch.
     Column("idle_versions", BigInteger, nullable=False, server_default="0"),
@@ -265,11 +267,11 @@ process = _table(
     Column("reported_at", DateTime(timezone=True), nullable=False),
 )
 
+# Only for `previous_release`.
 older_process = _table(
     "older_process",
     Column("caller", Text, primary_key=True),
     Column("seen_at", DateTime(timezone=True), nullable=False),
-    # The latest release that the caller can be of.
     Column("release", Text, nullable=False, server_default="0.3.0"),
 )
 
@@ -343,7 +345,7 @@ deleted_topic = _table(
     Column("restored_from", Uuid),
 )
 
-# The fields of `KeptStart`, for the partitions whose log start has risen. A row from a manifest or an earlier release has no topic.
+# The fields of `KeptStart`, for the partitions whose log start has risen. A row from a manifest has no topic. Stored by 0.6.0: none has.
 kept_start = _table(
     "kept_start",
     *_partition_key(),
@@ -378,8 +380,7 @@ conversion_report = _table(
     Column("log_start_offset", BigInteger),
     Column("released_epoch", Integer),
     Column("producers", LargeBinary),
-    # The leader epoch if the leader has the log from its start, or -1 once any leader has not. A plain flag would outlive
-    # a later report that a service of release 0.4.0 records.
+    # The leader epoch if the leader has the log from its start, or -1 once any leader has not.
     Column("whole_log_epoch", Integer),
 )
 
@@ -429,6 +430,7 @@ producer_id_block = _table(
     Column("next_producer_id", BigInteger, nullable=False),
 )
 
+# Only for `previous_release`.
 transaction_state = _table(
     "transaction_state",
     Column("transactional_id", Text, primary_key=True),
@@ -698,7 +700,7 @@ coordinator = _table(
     Column("address", Text, primary_key=True),
     Column("seen_at", DateTime(timezone=True), nullable=False),
     Column("impediment", Text, nullable=False, server_default=""),
-    # Null for a coordinator before 0.5.0, which wants every shard.
+    # Null for a coordinator that has not named its shards, and wants every one.
     Column("wanted", ARRAY(Integer)),
 )
 

@@ -4,14 +4,9 @@ from collections.abc import Container, Iterable
 
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
-from aquifer_core.cluster_metadata.topology import (
-    CONVERSION_FEATURE,
-    VERIFIED_CONVERSION_FEATURE,
-    BrokerInfo,
-    TopicInfo,
-)
+from aquifer_core.cluster_metadata.topology import CONVERSION_FEATURE, BrokerInfo, TopicInfo
 from aquifer_core.config.definitions import refusal
-from aquifer_core.config.topic import DISKLESS_MODE, is_converting_compacted
+from aquifer_core.config.topic import DISKLESS_MODE
 
 from aquifer_metadata.domain.conversion.ports import ConversionStatus
 
@@ -46,10 +41,9 @@ def check_copies_redundant(now: ConversionStatus, tiered: Container[int]) -> Non
 
 
 def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
-    """Returns cause and remedy if a broker would ignore the seal or bring an erased key back; otherwise an empty string.
+    """Returns cause and remedy if a broker would ignore the seal; otherwise an empty string.
 
-    A replica without a lease may only be paused. A 0.4.0 leader of a compacted log relies on its predecessor having compacted
-    what it uploaded, which a leader that verifies does not do.
+    A replica without a lease may only be paused.
     """
     replicas = {broker_id for partition in topic.partitions for broker_id in partition.replicas}
     features = {
@@ -58,8 +52,5 @@ def broker_problem(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> str:
         if broker.alive or broker.broker_id in replicas
     }
     if lacking := [key for key, offered in features.items() if CONVERSION_FEATURE not in offered]:
-        return f"brokers {lacking} cannot convert topics; upgrade them and set remote.log.storage.enable=true"
-    older = [key for key, offered in features.items() if VERIFIED_CONVERSION_FEATURE not in offered]
-    if is_converting_compacted(topic.configs) and 0 < len(older) < len(features):
-        return f"brokers {older} upload compacted logs by the rules of an earlier release; finish the upgrade"
+        return f"brokers {lacking} cannot convert topics; set remote.log.storage.enable=true"
     return ""

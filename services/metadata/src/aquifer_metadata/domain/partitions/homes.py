@@ -45,7 +45,7 @@ def created(
     if lacking := [
         broker.broker_id for broker in live if COORDINATED_FEATURE not in broker.features
     ]:
-        remedy = f"brokers {lacking} do not support it; upgrade them and set remote.log.storage.enable=true"
+        remedy = f"brokers {lacking} do not support it; set remote.log.storage.enable=true"
         raise refusal(DISKLESS_MODE, "coordinator", remedy)
     if not able:
         raise refusal(DISKLESS_MODE, "coordinator", "no broker is running; start one")

@@ -21,7 +21,6 @@ from dataclasses import replace
 from typing import TypeVar
 
 from aquifer_core.cluster_metadata.topology import (
-    DIRECTORIES_FEATURE,
     NO_LEADER,
     UNKNOWN_DIRECTORY,
     BrokerInfo,
@@ -36,6 +35,7 @@ from aquifer_core.errors import (
     NotLeaderError,
     StaleLeaderEpochError,
 )
+from aquifer_core.upgrade.level import ClusterLevel
 
 _T = TypeVar("_T")
 
@@ -80,13 +80,14 @@ def succeeded(partition: PartitionInfo, former: BrokerInfo, broker: BrokerInfo) 
     A replica whose directory was never reported is assumed to have had a log, if the broker may have lost sight of it.
     """
     broker_id = broker.broker_id
-    if DIRECTORIES_FEATURE not in broker.features:
-        # Releases up to 0.7.0 would let the entry go stale.
+    if not ClusterLevel.known(broker.level).reports_directories:
+        # Such a broker would let the entry go stale.
         return replace(partition, directories=_except(partition.directories, {broker_id}))
     has_lost_dir = not {*former.log_dirs} <= {*broker.log_dirs, UNKNOWN_DIRECTORY}
-    # Those releases have reported the logs of a missing dir only as offline.
+    # Stored by 0.7.0: the logs of a missing dir, marked only as offline.
     was_offline = (
-        DIRECTORIES_FEATURE not in former.features and broker_id in partition.offline_replicas
+        not ClusterLevel.known(former.level).reports_directories
+        and broker_id in partition.offline_replicas
     )
     was_led = partition.leader_epoch > 0 or partition.leader != NO_LEADER
     if (has_lost_dir or was_offline) and was_led and broker_id in partition.possibly_complete:
@@ -230,7 +231,6 @@ def with_isr(partition: PartitionInfo, change: IsrChange, live: Mapping[int, int
             raise ConcurrentUpdateError(f"broker {added} is not alive, or its replica is offline")
         if change.broker_epochs.get(added, live[added]) != live[added]:
             raise ConcurrentUpdateError(f"broker {added} has registered again since it fetched")
-    # A broker without LEADER_RECOVERY_FEATURE leads at once and never reports a resume offset.
     after = replace(_with_members(partition, members), leader_recovering=False, min_resume_offset=0)
     return _versioned(partition, _completed(after, live))
 

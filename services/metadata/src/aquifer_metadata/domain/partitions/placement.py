@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.cluster_metadata.ring import fixed_replicas, rack_alternated, shifted_replicas
-from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE, BrokerInfo
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from aquifer_core.text.escaping import shortened
 
@@ -37,13 +37,8 @@ def check_unused_factor(factor: int) -> None:
     REPLICAS.check(factor)
 
 
-def check_can_replicate(
-    replicas: Collection[int], brokers: Sequence[BrokerInfo], max_replicas: int | None
-) -> None:
-    """Keeps replicas off stateless brokers, and shared partitions off brokers of a release without replication.
-
-    The latter would be listed as in sync without holding any record. An explicit
-    `max_replication_factor` (`max_replicas`) above 1 waives that check.
+def check_can_replicate(replicas: Collection[int], brokers: Sequence[BrokerInfo]) -> None:
+    """Keeps replicas off stateless brokers.
 
     Raises:
         InvalidRequestError: A replica is such a broker (INVALID_REPLICATION_FACTOR).
@@ -56,17 +51,6 @@ def check_can_replicate(
     if stateless:
         raise _invalid_factor(
             f"brokers {stateless} are stateless and keep no replicas; choose brokers with a disk"
-        )
-    if len(replicas) == 1 or (max_replicas or 1) > 1:
-        return
-    outdated = [
-        broker.broker_id
-        for broker in brokers
-        if broker.broker_id in replicas and REPLICATION_FEATURE not in broker.features
-    ]
-    if outdated:
-        raise _invalid_factor(
-            f"brokers {outdated} registered without support for replication; upgrade and restart them, or use 1 replica"
         )
 
 

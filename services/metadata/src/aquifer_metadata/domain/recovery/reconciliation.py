@@ -108,7 +108,7 @@ class TopicEvidence:
     def shows_tiering(self) -> bool:
         """Whether the segments show that the topic is tiered.
 
-        They do not if they may be left over from disabling tiering, which manifests of release 0.4.0 and earlier do not record.
+        They do not if they may be left over from disabling tiering. Stored by 0.4.0: manifests that do not record that.
         """
         configs = self.restored.configs if self.restored else {}
         was_switched_off = is_true(configs, "remote.log.delete.on.disable")

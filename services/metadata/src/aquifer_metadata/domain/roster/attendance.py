@@ -25,11 +25,12 @@ class Process(NamedTuple):
 
 
 class Roster(NamedTuple):
-    """The processes by id, the addresses of the coordinators that own a shard, and whether the cluster has broker nodes."""
+    """The processes by id, the addresses of the coordinators that own a shard, whether the cluster has broker nodes, and its level."""
 
     processes: Mapping[int, Process]
     owners: Collection[str] = ()
     has_nodes: bool = True
+    level: int = 0
 
 
 class RosterStore(Protocol):

@@ -55,7 +55,8 @@ def _joined(processes: Sequence[Process]) -> Process:
     runs = sorted((run for run, _ in processes), key=lambda run: run.reported_ago_ms)
     current = [run for run in runs if run.reported_ago_ms <= min(starts_ms) and not run.is_gone]
     callees = tuple(sorted({callee for run in current for callee in run.unreachable}))
-    return Process((current or runs)[0]._replace(unreachable=callees), max(starts_ms))
+    level = min(run.level for run in current or runs[:1])
+    return Process((current or runs)[0]._replace(unreachable=callees, level=level), max(starts_ms))
 
 
 def _may_replace(new: Process, old: Process) -> bool:

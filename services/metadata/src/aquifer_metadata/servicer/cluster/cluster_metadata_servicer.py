@@ -26,8 +26,6 @@ from aquifer_rpc.convert.cluster import (
     replica_report_from_pb,
     topic_partitions_from_pb,
     topic_result_to_pb,
-    transaction_state_from_pb,
-    transaction_state_to_pb,
 )
 from aquifer_rpc.group_pages import first_page, rows_to_read
 
@@ -51,7 +49,7 @@ class ClusterStores:
     configs: ports.ConfigStore
     partitions: ports.PartitionStore
     groups: ports.GroupStore
-    transactions: ports.TransactionStore
+    producer_ids: ports.ProducerIdStore
     watch: ports.ClusterWatch
     clocks: ports.ClockStore
 
@@ -203,15 +201,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         response.configs.update(configs)
         return response
 
-    async def AlterPartition(
-        self, request: pb.AlterPartitionRequest, context: object
-    ) -> pb.AlterPartitionResponse:
-        cluster_requests.check_isr_changes([request])
-        [result] = await self._stores.partitions.change_isrs([isr_change_from_pb(request)])
-        if result.error is not None:
-            raise result.error
-        return pb.AlterPartitionResponse(partition=partition_result_to_pb(result).partition)
-
     async def AlterPartitions(
         self, request: pb.AlterPartitionsRequest, context: object
     ) -> pb.AlterPartitionsResponse:
@@ -282,7 +271,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         self, request: pb.AllocateProducerIdsRequest, context: object
     ) -> pb.AllocateProducerIdsResponse:
         count = check_block_size(request.count)
-        first = await self._stores.transactions.allocate_producer_ids(count)
+        first = await self._stores.producer_ids.allocate_producer_ids(count)
         return pb.AllocateProducerIdsResponse(first_producer_id=first, count=count)
 
     async def CommitOffsets(
@@ -355,20 +344,6 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         )
         page, has_more = first_page(ids, request.page_size)
         return pb.ListGroupsResponse(group_ids=page, has_more=has_more)
-
-    async def GetTransactionState(
-        self, request: pb.GetTransactionStateRequest, context: object
-    ) -> pb.GetTransactionStateResponse:
-        state = await self._stores.transactions.get(request.transactional_id)
-        return pb.GetTransactionStateResponse(
-            state=None if state is None else transaction_state_to_pb(state)
-        )
-
-    async def PutTransactionState(
-        self, request: pb.PutTransactionStateRequest, context: object
-    ) -> pb.PutTransactionStateResponse:
-        version = await self._stores.transactions.put(transaction_state_from_pb(request.state))
-        return pb.PutTransactionStateResponse(version=version)
 
 
 def _check_broker_id(broker_id: int) -> None:

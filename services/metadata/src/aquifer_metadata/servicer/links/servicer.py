@@ -74,7 +74,7 @@ class LinkStore(Protocol):
         """Stores a report, and reads what the link's manager has to do."""
 
     async def release_open_copies(self) -> None:
-        """Lets brokers serve the copies that an earlier release has made without a login, and without finding an ACL."""
+        """Lets brokers serve the copies that a link has made without a login and without finding an ACL. Stored by 0.7.0: such copies without a mark."""
 
     async def follow(
         self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic], is_protected: Mapping[str, bool]
@@ -127,7 +127,7 @@ class LinkServicer(LinkServiceServicer):
     async def record_findings(self) -> None:
         """Updates the gauges of findings and lag, from the first link on. It works while no manager runs.
 
-        It also releases the open copies of earlier releases, which a rebuild or the trash can bring back at any time.
+        It also releases those open copies, which a rebuild or the trash can bring back at any time.
         """
         if (statuses := await self._store.statuses("")) or self._gauges:
             self._gauges = self._gauges or LinkGauges()

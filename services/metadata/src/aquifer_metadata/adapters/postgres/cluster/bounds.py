@@ -8,14 +8,7 @@ import uuid
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
-from aquifer_core.health.bounds import (
-    DECLARED_STARTS_FEATURE,
-    Basis,
-    Divergence,
-    KnownBounds,
-    Loss,
-    Move,
-)
+from aquifer_core.health.bounds import Basis, Divergence, KnownBounds, Loss, Move
 from sqlalchemy import Row, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -63,7 +56,7 @@ WHERE b.end_offset < :offset
 _BEGIN: Final = text(f"""
 INSERT INTO partition_bounds (topic_id, partition, basis)
 SELECT topic_id, partition, '{Basis.DECLARED}' FROM topic_partition
-WHERE topic_id = ANY(:topic_ids) AND NOT EXISTS (SELECT FROM broker WHERE '{DECLARED_STARTS_FEATURE}' <> ALL (features))
+WHERE topic_id = ANY(:topic_ids)
 """)
 # No replica has deleted more than was copied. With the metadata topic that offset is unknown here, so the basis is reset too,
 # and the audit takes the replicas' starts on trust.

@@ -67,7 +67,7 @@ async def redeem(
 ) -> None:
     """Checks a new registration and ends its claim, which the lease replaces.
 
-    Brokers of release 0.2.0 and earlier register without a claim. Only their directory ids tell them apart.
+    Stored by 0.2.0: registrations without a claim, whose brokers only the directory ids tell apart.
 
     Raises:
         PreconditionError: Another process has the id (STALE_BROKER_EPOCH).

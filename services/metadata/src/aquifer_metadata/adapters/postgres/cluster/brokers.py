@@ -20,6 +20,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.upgrade.level import check_level
 from sqlalchemy import (
     ColumnElement,
     Row,
@@ -39,8 +40,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import broker_claims, deleted_topics, rows
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.access import check_has_authorizer
-from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_register
 from aquifer_metadata.adapters.postgres.cluster.defaults import brokers_changed
+from aquifer_metadata.adapters.postgres.cluster.level import cluster_level
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
 from aquifer_metadata.adapters.postgres.cluster.updates.membership import (
@@ -51,8 +52,6 @@ from aquifer_metadata.adapters.postgres.cluster.updates.renewals import Renewals
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
-from aquifer_metadata.adapters.postgres.journal.shard_choice import check_knows_shards
-from aquifer_metadata.adapters.postgres.links.guards import check_serves_links
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_same_kind
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import (
@@ -146,9 +145,9 @@ class SqlBrokerStore:
                 and existing.alive
             ):
                 return await self._registered_again(changes, existing, broker_)
-            await check_may_register(connection, broker_)
-            await check_knows_shards(connection, broker_)
-            await check_serves_links(connection, broker_)
+            check_level(
+                f"broker {broker_.broker_id}", broker_.level, await cluster_level(connection)
+            )
             await check_same_kind(connection, broker_)
             if existing is None or existing.incarnation != broker_.incarnation:
                 await check_has_authorizer(connection, broker_)
@@ -227,8 +226,8 @@ class SqlBrokerStore:
                 )
             if saved := await deleted_topics.saved_on(connection, broker_id):
                 raise InvalidRequestError(
-                    f"broker {broker_id} has logs of topic {saved!r}, which is in the trash and cannot be moved before all processes"
-                    " are upgraded; finish the upgrade, restore the topic, or erase it with `aquifer trash empty`"
+                    f"broker {broker_id} has logs of topic {saved!r}, which is in the trash and cannot be moved before brokers"
+                    " host it again; restore the topic, or erase it with `aquifer trash empty`"
                 )
             if existing.alive:
                 raise InvalidRequestError(f"broker {broker_id} is running; stop it first")

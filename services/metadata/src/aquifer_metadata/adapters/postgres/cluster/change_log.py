@@ -11,7 +11,8 @@ from typing import Final
 
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ids import KafkaUuid
-from sqlalchemy import BigInteger, Text, cast, delete, func, literal_column, select, update
+from aquifer_core.upgrade.level import LATEST_LEVEL
+from sqlalchemy import BigInteger, cast, delete, func, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -24,8 +25,6 @@ KEPT_VERSIONS = 10_000
 
 _PRUNE_EVERY = 100
 _ROW = 1
-# Without it, the trigger `check_knows_shards` takes the transaction for one of release 0.4.0 or earlier.
-_KNOWS_SHARDS: Final = literal_column("set_config('aquifer.knows_shards', 'on', true)", Text)
 _WAL_GRACE_EPOCHS = 3
 _NOW_MS = cast(func.extract("epoch", func.now()) * 1000, BigInteger)
 
@@ -66,7 +65,6 @@ class ClusterTransaction:
         Every version also brings the WAL epoch and floor up to date, so a new leader learns the
         floor together with its election (rule W2 in docs/internals/wal.md).
         """
-        # Release 0.4.0 and earlier read only `topic_ids`, and send those topics whole.
         topic_ids = self.topic_ids | self.partitions.keys()
         changes = (self.broker_ids, topic_ids, self.deleted_topic_ids, self.broker_configs)
         if not (force or any(changes)):
@@ -106,9 +104,7 @@ class ClusterTransaction:
 
 async def begin(connection: AsyncConnection) -> ClusterTransaction:
     """Locks the cluster row, giving this transaction exclusive access to the cluster state."""
-    query = select(cluster.c.cluster_id, cluster.c.version, _KNOWS_SHARDS).where(
-        cluster.c.id == _ROW
-    )
+    query = select(cluster.c.cluster_id, cluster.c.version).where(cluster.c.id == _ROW)
     row = (await connection.execute(query.with_for_update())).one_or_none()
     if row is None:
         raise not_initialized()
@@ -139,6 +135,7 @@ async def initialize_cluster(database: Database) -> None:
                 cluster_id=str(KafkaUuid.random()),
                 version=1,
                 admission="new",
+                level=int(LATEST_LEVEL),
             )
             .on_conflict_do_nothing()
         )

@@ -1,23 +1,18 @@
-"""Keeps compacted coordinated topics apart from what cannot handle them: brokers before release 0.4.0, and the metadata topic."""
+"""Keeps compacted coordinated topics apart from the metadata topic, which cannot replace their segments."""
 
 from collections.abc import Mapping
 from typing import Final
 
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
-from aquifer_core.cluster_metadata.topology import COMPACTION_FEATURE, BrokerInfo
 from aquifer_core.config.conversion import CONVERSION
 from aquifer_core.config.declared import requested_configs
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_MODE, is_compacted_remotely
-from aquifer_core.errors import InvalidConfigurationError
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 
-_OLDER_BROKERS: Final = text(f"""
-SELECT array_agg(broker_id ORDER BY broker_id) FROM broker WHERE alive AND '{COMPACTION_FEATURE}' <> ALL (features)
-""")
 _COMPACTED_TOPIC: Final = text(f"""
 SELECT name FROM topic WHERE (trim(configs ->> '{DISKLESS_MODE}') = 'coordinator' OR configs ? '{CONVERSION}')
   AND configs ->> 'cleanup.policy' LIKE '%compact%' LIMIT 1
@@ -32,24 +27,9 @@ async def check_may_compact(
         requested_configs(before)
     ):
         return
-    if older := await connection.scalar(_OLDER_BROKERS):
-        remedy = f"brokers {older} cannot serve a compacted coordinated topic; upgrade them"
-    elif await connection.scalar(STATE_IN_USE):
+    if await connection.scalar(STATE_IN_USE):
         remedy = "a coordinated topic can be compacted only with segment metadata in PostgreSQL; see `aquifer metadata import`"
-    else:
-        return
-    raise refusal("cleanup.policy", configs["cleanup.policy"], remedy)
-
-
-async def check_may_register(connection: AsyncConnection, broker: BrokerInfo) -> None:
-    """Raises `InvalidConfigurationError` for a broker that would mistake a compacted coordinated topic for a classic one."""
-    if COMPACTION_FEATURE not in broker.features and (
-        name := await connection.scalar(_COMPACTED_TOPIC)
-    ):
-        raise InvalidConfigurationError(
-            f"broker {broker.broker_id} is of a release that cannot serve the compacted coordinated topic {name!r}; upgrade it",
-            metadata={"brokerId": str(broker.broker_id)},
-        )
+        raise refusal("cleanup.policy", configs["cleanup.policy"], remedy)
 
 
 async def check_may_export(connection: AsyncConnection) -> None:

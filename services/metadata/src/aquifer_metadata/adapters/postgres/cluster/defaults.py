@@ -23,7 +23,7 @@ CHANGE_AFTER: Final = timedelta(seconds=30)
 
 _CHANGE_AT: Final = cluster.c.defaults_change_at
 _STATE: Final = select(cluster.c.defaults, (func.now() >= _CHANGE_AT).label("has_waited"))
-# A database of release 0.3.0 or earlier has brokers, but no defaults.
+# Stored by 0.3.0: brokers, but no defaults.
 _IS_DUE: Final = select(
     (cluster.c.defaults.contains([{"is_changing": True}]) & (func.now() >= _CHANGE_AT))
     | ((cluster.c.defaults == []) & exists().where(broker.c.topic_defaults.is_not(None)))

@@ -2,7 +2,7 @@
 
 A topic in the trash has a row in `deleted_topic`, with the offsets of its groups. It is normally hidden: its partitions keep their rows,
 and brokers go on hosting them. Otherwise it is saved: its row describes the partitions, and brokers only keep their logs. That is the
-form of the cluster manifest and of release 0.5.0, and it lasts until `trash.restoring` can hide the topic.
+form of the cluster manifest, and it lasts until `trash.restoring` can hide the topic. Stored by 0.5.0: only saved topics.
 """
 
 import uuid
@@ -17,7 +17,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import known_topics
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
-from aquifer_metadata.adapters.postgres.cluster.older_processes import may_hide_topics
 from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of, has_text_of
 from aquifer_metadata.adapters.postgres.journal.release import keep_leader_epochs
 from aquifer_metadata.adapters.postgres.remote_log.deletions import (
@@ -27,24 +26,11 @@ from aquifer_metadata.adapters.postgres.remote_log.deletions import (
 
 DATABASE_NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
 _IS_NAMED: Final = "topic_id = ANY (CAST(:topic_ids AS uuid[]))"
-
-
-def saved_partitions(isr: str) -> str:
-    """Returns SQL that describes the partitions of the topic `t`. `isr` gives the replicas that may have all committed records."""
-    own = "(x.topic_id, x.partition) = (p.topic_id, p.partition)"
-    return f"""(
-  SELECT coalesce(jsonb_agg(jsonb_build_object('replicas', replicas, 'isr', {isr}, 'leader_epoch', leader_epoch,
-    'partition_epoch', partition_epoch, 'bounds', (SELECT to_jsonb(x) FROM partition_bounds x WHERE {own}),
-    'log_start_offset', greatest(
-      (SELECT earliest_log_offset FROM remote_log_partition x WHERE {own}), (SELECT log_start_offset FROM coordinated_log x WHERE {own}))
-  ) ORDER BY partition), '[]') FROM topic_partition p WHERE p.topic_id = t.topic_id)"""
-
-
 # The later of the two clocks counts, so that one which is behind cannot shorten the grace period.
-# A topic that release 0.4.0 or earlier has restored still has its old row, which this one replaces.
+# Stored by 0.4.0: the old row of a restored topic, which this one replaces.
 _KEEP: Final = text(f"""
 INSERT INTO deleted_topic (topic_id, name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms)
-SELECT topic_id, name, configs, CASE WHEN :is_hidden THEN '[]' ELSE {saved_partitions("isr || last_known_isr")} END,
+SELECT topic_id, name, configs, '[]',
   (SELECT coalesce(jsonb_agg(o), '[]') FROM group_offset o WHERE o.topic = t.name AND coalesce(o.topic_id, t.topic_id) = t.topic_id),
   (SELECT coalesce(jsonb_agg(s), '[]') FROM share_state s WHERE s.topic_id = t.topic_id),
   now_ms, now_ms + :grace_ms
@@ -77,16 +63,12 @@ WHERE (topic_id, partition) IN (
 
 async def keep(
     connection: AsyncConnection, topic_ids: Collection[uuid.UUID], *, now_ms: int, grace_ms: int
-) -> Collection[uuid.UUID]:
-    """Puts topics in the trash, and returns those that brokers go on hosting. Call it before `remove_names`."""
-    if not topic_ids:
-        return ()
-    is_hidden = await may_hide_topics(connection)
-    values = {"topic_ids": list(topic_ids), "now_ms": now_ms, "grace_ms": grace_ms}
-    await connection.execute(_KEEP, values | {"is_hidden": is_hidden})
-    if is_hidden:
+) -> None:
+    """Puts topics in the trash, where brokers go on hosting them. Call it before `remove_names`."""
+    if topic_ids:
+        values = {"topic_ids": list(topic_ids), "now_ms": now_ms, "grace_ms": grace_ms}
+        await connection.execute(_KEEP, values)
         await begin_epochs(connection, topic_ids)
-    return topic_ids if is_hidden else ()
 
 
 async def begin_epochs(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:

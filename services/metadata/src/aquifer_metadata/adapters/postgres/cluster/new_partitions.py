@@ -190,7 +190,7 @@ class PartitionFactory:
             return made  # The promotion chooses the shards.
         self._shards = self._shards or await ShardChooser.read(connection)
         present = [partition.shard for partition in topic.partitions]
-        shards = await self._shards.choose(connection, len(made), present)
+        shards = self._shards.choose(len(made), present)
         return tuple(
             replace(partition, shard=shard) if shard != partition.shard else partition
             for partition, shard in zip(made, shards, strict=True)
@@ -201,9 +201,7 @@ class PartitionFactory:
     ) -> tuple[PartitionInfo, ...]:
         brokers = await self.brokers(connection)
         for assignment in set(replicas.values()):
-            placement.check_can_replicate(
-                assignment, brokers, self._defaults.max_replication_factor
-            )
+            placement.check_can_replicate(assignment, brokers)
         if self._present is not None:
             self._present += len(replicas)
         live = {broker.broker_id for broker in brokers if broker.alive}

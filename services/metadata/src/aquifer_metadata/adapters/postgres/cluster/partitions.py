@@ -4,8 +4,6 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from typing import Protocol, TypeVar
 
 from aquifer_core.cluster_metadata.topology import (
-    LEADER_RECOVERY_FEATURE,
-    NO_LEADER,
     BrokerInfo,
     IsrChange,
     PartitionInfo,
@@ -16,7 +14,6 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
-    NotLeaderError,
     PreconditionError,
     RemoteResourceNotFoundError,
 )
@@ -188,18 +185,7 @@ class SqlPartitionStore:
         def elected(stored: rows.StoredPartition, live: Mapping[int, BrokerInfo]) -> PartitionInfo:
             if stored.coordinated:
                 return homes.elected(stored.state)
-            after = elect(stored.state, live, unclean=unclean)
-            is_unclean = unclean and stored.state.leader == NO_LEADER
-            if (
-                is_unclean
-                and stored.diskless
-                and LEADER_RECOVERY_FEATURE not in live[after.leader].features
-            ):
-                raise NotLeaderError(
-                    f"topic {stored.topic!r} is or was diskless, so an out-of-sync replica may refer"
-                    f" to deleted WAL files; upgrade broker {after.leader}, or restart an in-sync replica"
-                )
-            return after
+            return elect(stored.state, live, unclean=unclean)
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             brokers = await rows.load_brokers(changes.connection)
@@ -237,9 +223,7 @@ class SqlPartitionStore:
                     return leadership.reassignment_cancelled(stored.state, live)
                 placement.check_replica_count(len(target), max_replicas)
                 placement.check_replicas(name.partition, target, known)
-                placement.check_can_replicate(
-                    {*target, *stored.state.replicas}, brokers, max_replicas
-                )
+                placement.check_can_replicate({*target, *stored.state.replicas}, brokers)
                 return leadership.reassigned(stored.state, target, live)
 
             by_name = await _by_name(changes.connection, list(target_of))

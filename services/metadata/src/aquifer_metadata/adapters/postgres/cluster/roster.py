@@ -36,7 +36,7 @@ pruned AS (
 SELECT (SELECT jsonb_agg(jsonb_build_array(process_id, state, encode(report, 'hex'), {_AGE_MS.format("started_at")}, {_AGE_MS.format("reported_at")}))
     FROM (TABLE stored UNION ALL TABLE others) p) AS processes,
   ARRAY(SELECT address FROM journal_shard WHERE lease_expires_at > now()) AS owners,
-  EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) AS has_nodes, {_LOCAL_COMMIT},
+  EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) AS has_nodes, (SELECT level FROM cluster) AS level, {_LOCAL_COMMIT},
   (SELECT count(*) FROM journal_shard s WHERE (lease_expires_at <= clock_timestamp() OR problem <> '')
     AND EXISTS (SELECT FROM coordinated_log l JOIN topic USING (topic_id) WHERE l.shard = s.shard)) AS unserved
 """)
@@ -62,7 +62,7 @@ class SqlRosterStore:
         [row] = await self._database.rows(_EXCHANGE, {"reports": json.dumps(rows)})
         self._unserved.set(row.unserved)
         processes = {key: _process(*values) for key, *values in row.processes or ()}
-        return Roster(processes, row.owners, row.has_nodes)
+        return Roster(processes, row.owners, row.has_nodes, row.level or 0)
 
     async def mark(self, process_ids: Sequence[int], state: str) -> None:
         await self._database.execute(_MARK, {"ids": process_ids, "state": state})

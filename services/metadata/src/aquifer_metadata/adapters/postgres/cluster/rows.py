@@ -25,6 +25,7 @@ from aquifer_core.config.topic import (
     may_have_placeholders,
 )
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.upgrade import previous_release
 from sqlalchemy import (
     ColumnElement,
     FromClause,
@@ -146,6 +147,7 @@ def names_one_of(
 
 def broker_from_row(row: Row[Any]) -> topology.BrokerInfo:
     """Converts a row of `broker`."""
+    features, level = previous_release.split_level(row.features)
     return topology.BrokerInfo(
         broker_id=row.broker_id,
         incarnation=row.incarnation,
@@ -153,7 +155,8 @@ def broker_from_row(row: Row[Any]) -> topology.BrokerInfo:
         rack=row.rack,
         broker_log_address=row.broker_log_address,
         log_dirs=tuple(row.log_dirs),
-        features=tuple(row.features),
+        features=features,
+        level=level,
         broker_epoch=row.broker_epoch,
         alive=row.alive,
     )
@@ -171,7 +174,7 @@ def broker_values(value: topology.BrokerInfo) -> dict[str, Any]:
         "rack": value.rack,
         "broker_log_address": value.broker_log_address,
         "log_dirs": list(value.log_dirs),
-        "features": list(value.features),
+        "features": list(previous_release.with_level(value.features, value.level)),
     }
 
 

@@ -360,8 +360,8 @@ class SqlTopicStore:
         connection, now_ms = changes.connection, self._clock.now_ms()
         rules = self._trash.rules()
         kept = {key for key, name in names.items() if rules.grace_ms_of(name, configs[key])}
-        hosted = await deleted_topics.keep(connection, kept, now_ms=now_ms, grace_ms=rules.grace_ms)
-        unhosted = {key: names[key] for key in names if key not in hosted}
+        await deleted_topics.keep(connection, kept, now_ms=now_ms, grace_ms=rules.grace_ms)
+        unhosted = {key: names[key] for key in names if key not in kept}
         tiered = {key for key in unhosted if REMOTE_STORAGE_ENABLE in configs[key]}
         await deleted_topics.remove_partitions(
             changes, unhosted, tiered, now_ms=now_ms, trace_id=self._trace_id()

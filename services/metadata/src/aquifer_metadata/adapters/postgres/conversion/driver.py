@@ -112,7 +112,7 @@ async def _advance(topic_id: KafkaUuid, connection: AsyncConnection) -> Conversi
     await connection.execute(update(topic).where(topic.c.topic_id == key).values(configs=configs))
     changes.topic_ids.add(key)
     chooser = await ShardChooser.read(connection)
-    shards = await chooser.choose(connection, len(now.topic.partitions))
+    shards = chooser.choose(len(now.topic.partitions))
     # Create the shards early, so that coordinators own them before producers have to wait.
     await start_shards(connection, max(shards))
     if state is None:

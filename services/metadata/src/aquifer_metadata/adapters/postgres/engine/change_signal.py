@@ -16,6 +16,7 @@ import psycopg
 import structlog
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.upgrade import previous_release
 from aquifer_rpc.process.supervised import SupervisedLoop
 from psycopg import sql
 
@@ -32,13 +33,7 @@ CLUSTER = "cluster"
 _GATHER_S = 0.005  # how long changes are batched into one notification
 _PAUSE_S = 0.05  # minimum interval between notifications
 
-_CHANNEL = "aquifer_metadata_change"
-OLDER_LISTEN = f'LISTEN "{_CHANNEL}"'
-"""The query by which `pg_stat_activity` reveals a service of release 0.3.0 or earlier, which does not know rewritten segments."""
-LISTEN_OF_0_4 = f"{OLDER_LISTEN} -- rewrites"
-"""The same for release 0.4.0."""
-LISTEN_OF_0_5 = f"{OLDER_LISTEN} -- 0.5.0"
-"""The same for release 0.5.0."""
+CHANNEL = "aquifer_metadata_change"
 _MAX_PAYLOAD_BYTES = 7900
 _ANY = "*"
 
@@ -123,7 +118,7 @@ class ChangeSignal:
         if len(payload.encode()) > _MAX_PAYLOAD_BYTES:
             payload = _ANY
         self._sent_s = time.monotonic()
-        await self._database.notify(_CHANNEL, payload)
+        await self._database.notify(CHANNEL, payload)
 
     async def _listen(self) -> None:
         try:
@@ -146,7 +141,11 @@ class ChangeSignal:
                 await connection.close()
                 await asyncio.Event().wait()
             await probe_from_server(connection)
-            await connection.execute(sql.SQL("LISTEN {} -- 0.6.0").format(sql.Identifier(_CHANNEL)))
+            await connection.execute(
+                sql.SQL("LISTEN {} -- {}").format(
+                    sql.Identifier(CHANNEL), sql.SQL(previous_release.LISTEN_COMMENT)
+                )
+            )
             self.is_listening = True
             # Notifications sent while disconnected are lost.
             self._wake([_ANY])

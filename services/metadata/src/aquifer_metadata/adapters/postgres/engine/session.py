@@ -25,7 +25,7 @@ logger = structlog.get_logger(__name__)
 Pooling = Literal["auto", "session", "transaction"]
 
 SEARCH_PATH_MARK: Final = "Aquifer: created with the options of the DSN in effect"
-"""Comment on `alembic_version`. Tables without it come from release 0.1.0, which ignored the DSN's `options`."""
+"""Comment on `alembic_version`. Stored by 0.1.0: tables without it, in a schema that ignores the DSN's `options`."""
 
 _KEEPALIVE: Final = {
     "tcp_keepalives_idle": PROBE_INTERVAL_S,
@@ -149,12 +149,12 @@ async def _settings(
 
 
 async def _first_release_schema(parameters: Mapping[str, Any]) -> str | None:
-    """Returns the schema in which release 0.1.0 created tables for this DSN, if it did."""
+    """Returns the schema that has this DSN's tables, if it ignores the DSN's `options`. Stored by 0.1.0: such tables."""
     without_options: dict[str, Any] = {**parameters, "options": ""}
     try:
         connection = await connect_to_primary(**without_options)
     except psycopg.OperationalError as error:
-        if "options" in str(error):  # a proxy that routes by them; release 0.1.0 failed too
+        if "options" in str(error):  # Behind a proxy that routes by them, no such tables were made.
             return None
         raise
     async with connection:

@@ -10,7 +10,6 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import not_initialized
-from aquifer_metadata.adapters.postgres.cluster.older_processes import process_without_shards
 from aquifer_metadata.domain.wal import Coordinators
 
 _HAS_RUN: Final = text(
@@ -46,6 +45,4 @@ async def describe_coordinators(connection: AsyncConnection) -> Coordinators:
     """Describes the coordinators that have made a claim within the length of a lease."""
     if (row := (await connection.execute(_DESCRIBE)).one_or_none()) is None:
         raise not_initialized()
-    return Coordinators(
-        **row._asdict(), older_process=await process_without_shards(connection) or ""
-    )
+    return Coordinators(**row._asdict())

@@ -1,6 +1,6 @@
 """The SQL for a log's stored producers, which are a snapshot and the changes since.
 
-Without changes the snapshot is `coordinated_log.producers`, as in release 0.4.0. The first change moves it to `coordinated_producers`, and
+Without changes the snapshot is `coordinated_log.producers`. The first change moves it to `coordinated_producers`, and
 leaves a stub. Whoever writes a whole snapshot overwrites the stub, and so voids those rows without having to know of them.
 """
 

@@ -38,7 +38,6 @@ from sqlalchemy import func, select, text, tuple_, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
-from aquifer_metadata.adapters.postgres.cluster.older_processes import runs_older_metadata
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS, at_least
@@ -245,7 +244,7 @@ class SqlJournalStore:
         if shards is None and len((await self._reserved.read(describe_shards)).shards) > 1:
             # It would know neither rule J8 nor the part of J4 that spans shards.
             raise InvalidConfigurationError(
-                f"the coordinator at {address} is of a release that cannot use a journal of several shards; upgrade it"
+                f"the coordinator at {address} has not said which shards it wants, although the journal has several; set `shards` in its claim"
             )
         reports = shards.reports if shards else {}
         values = {
@@ -361,11 +360,6 @@ class SqlJournalStore:
             if stored is None:
                 raise _deposed(lease)
             if stored.checkpoint_sequence < checkpoint.sequence:
-                is_amending = any(log.producers for log in checkpoint.amended)
-                if is_amending and await runs_older_metadata(connection):
-                    raise InvalidRequestError(
-                        "a metadata service of release 0.4.0 or earlier is running; send all producers of each log"
-                    )
                 for chunks in _in_statements(checkpoint.chunks):
                     values = shard | _key_columns([chunk.key for chunk in chunks])
                     values |= _columns(chunks, Chunk._fields[1:])

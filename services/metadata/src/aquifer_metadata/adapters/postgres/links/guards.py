@@ -1,12 +1,12 @@
-"""Refuses what would break a link: processes before release 0.5.0, the metadata topic, and an unsafe deletion."""
+"""Refuses what would break a link: brokers without tiering, the metadata topic, and an unsafe deletion."""
 
 from collections.abc import Sequence
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata.links import LINK_FEATURE, unfence_command
+from aquifer_core.cluster_metadata.links import unfence_command
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
-from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerInfo
+from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE
 from aquifer_core.config.linked import LINKED
 from aquifer_core.errors import ErrorReason, InvalidConfigurationError, PreconditionError
 from aquifer_core.ids import KafkaUuid
@@ -16,7 +16,6 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
-from aquifer_metadata.adapters.postgres.cluster.older_processes import runs_older_metadata
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers, to_uuid
 from aquifer_metadata.adapters.postgres.journal.coordinators import require_coordinator
 from aquifer_metadata.adapters.postgres.links.rows import load_promotion
@@ -43,13 +42,12 @@ async def check_may_link(connection: AsyncConnection) -> None:
     """Raises `InvalidRequestError` with the reason if this cluster cannot have a link."""
     await check_topics_writable(connection)
     live = [broker for broker in await load_brokers(connection) if broker.alive]
-    needed = {LINK_FEATURE, COORDINATED_FEATURE}
     if not live:
         cause = "no broker node is running, and Apache Kafka cannot hold linked topics; start one"
-    elif lacking := [broker.broker_id for broker in live if not needed <= set(broker.features)]:
-        cause = f"brokers {lacking} cannot serve linked topics; upgrade them and set remote.log.storage.enable=true"
-    elif await runs_older_metadata(connection):
-        cause = "a metadata service of an earlier release is running; finish the upgrade"
+    elif lacking := [
+        broker.broker_id for broker in live if COORDINATED_FEATURE not in broker.features
+    ]:
+        cause = f"brokers {lacking} cannot serve linked topics; set remote.log.storage.enable=true"
     elif await connection.scalar(STATE_IN_USE):
         cause = "its segment metadata is in the metadata topic; move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
     else:
@@ -112,15 +110,6 @@ def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
             cause = report.problem or (row and row.problem) or "no manager has looked lately"
             return f"the source may have records that {promoted.name} lacks, and cannot be read ({cause}); if it is gone for good, add --force"
     return ""
-
-
-async def check_serves_links(connection: AsyncConnection, broker: BrokerInfo) -> None:
-    """Raises `InvalidConfigurationError` for a broker that would look for a linked topic in the journal."""
-    if LINK_FEATURE not in broker.features and (name := await connection.scalar(_ANY_LINK)):
-        raise InvalidConfigurationError(
-            f"broker {broker.broker_id} is of a release that cannot serve the topics of link {name!r}; upgrade it",
-            metadata={"brokerId": str(broker.broker_id)},
-        )
 
 
 async def check_no_link(connection: AsyncConnection) -> None:

@@ -228,7 +228,7 @@ async def seal_topics(
         sealed = str(own.linked._replace(is_sealed=True))
         await _set_configs(changes, key, {**info.configs, LINKED: sealed})
         partitions = [(key, partition.partition) for partition in info.partitions]
-        await start_logs(connection, partitions, await chooser.choose(connection, len(partitions)))
+        await start_logs(connection, partitions, chooser.choose(len(partitions)))
         logs = sorted(await connection.execute(_CONTINUE_EPOCHS, {"topic_id": key}))
         bounds = [(start, end) for _, start, end in logs]
         expected = list(zip(final.start_offsets, final.end_offsets, strict=False))

@@ -4,15 +4,15 @@ from collections.abc import Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata.links import ACLS, ENFORCED_ACLS_FEATURE
+from aquifer_core.cluster_metadata.links import ACLS
 from aquifer_core.config.linked import LINKED
 from aquifer_core.config.protection import PROTECTED
-from aquifer_core.config.withholding import Guard
 from aquifer_core.errors import PreconditionError
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.level import cluster_level
 from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of, has_text_of, load_topics
 from aquifer_metadata.adapters.postgres.links.rows import own_topic
 from aquifer_metadata.adapters.postgres.read_replica.protection import record_protection
@@ -24,13 +24,10 @@ WHERE configs ? '{LINKED}' AND NOT configs ? '{PROTECTED}'
   AND NOT document -> 'link' ? 'key_id' AND NOT coalesce(document -> 'link' -> 'skipped' ? '{ACLS}', false)
   AND NOT document ? 'acls'
 """)
-"""Selects the copies of release 0.7.0 or earlier that count as unprotected, even if their source is gone.
+"""Stored by 0.7.0: copies without a mark, which count as unprotected even if their source is gone.
 
 Their link has read them without a login, and has copied no ACL.
 """
-_UNAWARE_BROKER: Final = text("""
-SELECT min(broker_id) FROM broker WHERE alive AND NOT features && CAST(:features AS text[])
-""")
 
 
 async def protect_copies(
@@ -51,9 +48,8 @@ async def release_open_copies(changes: ClusterTransaction) -> None:
 
 
 async def check_brokers_protect(connection: AsyncConnection) -> None:
-    """Raises `PreconditionError` while a broker of release 0.7.0 or earlier would serve a protected topic to everyone."""
-    features = [ENFORCED_ACLS_FEATURE, *(guard.value for guard in Guard)]
-    if (broker_id := await connection.scalar(_UNAWARE_BROKER, {"features": features})) is not None:
+    """Raises `PreconditionError` while a broker may serve a protected topic to everyone."""
+    if not (await cluster_level(connection)).protects_copies:
         raise PreconditionError(
-            f"the source protects it with ACLs, and broker {broker_id} is of a release that would serve it to everyone; finish the upgrade"
+            "the source protects it with ACLs, which needs a higher cluster level; upgrade the processes that `aquifer status` names"
         )

@@ -24,7 +24,6 @@ from sqlalchemy import Executable, Table, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
-from aquifer_metadata.adapters.postgres.cluster.deleted_topics import saved_partitions
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, IS_HIDDEN
 from aquifer_metadata.adapters.postgres.recovery.decisions import (
     StoredDecision,
@@ -33,7 +32,7 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
 from aquifer_metadata.adapters.postgres.recovery.erasures import ERASED, ErasedTopic
 
 FORMAT: Final = 2
-"""That of a manifest with a partition outside the first shard. Any other has format 1, which releases before 0.5.0 read."""
+"""That of a manifest with a partition outside the first shard. Any other has format 1."""
 MAX_JSON_BYTES: Final = 1024**3
 _ROWS_PER_STEP: Final = 1000
 
@@ -220,7 +219,7 @@ class ClusterManifest(_Header):
 
     @property
     def trash(self) -> list[_DeletedTopic]:
-        """The deleted topics that do not exist again. Releases up to 0.4.0 leave the row of a topic that they restore."""
+        """The deleted topics that do not exist again. Stored by 0.4.0: the row of a restored topic."""
         existing = {topic.topic_id for topic in self.topics}
         return [kept for kept in self.deleted_topics if kept.topic_id not in existing]
 
@@ -283,9 +282,16 @@ SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS
 FROM partition_bounds b LEFT JOIN coordinated_log l USING (topic_id, partition)
 WHERE (b.start_offset > 0 OR b.end_offset > 0 OR b.losses <> '[]') AND {{condition}} ORDER BY topic_id, partition
 """
-# A hidden topic's ISRs can change after the export.
+_OWN: Final = "(x.topic_id, x.partition) = (p.topic_id, p.partition)"
+# A hidden topic's ISRs can change after the export, so they are left empty.
+SAVED_PARTITIONS: Final = f"""(
+  SELECT coalesce(jsonb_agg(jsonb_build_object('replicas', replicas, 'isr', CAST(ARRAY[] AS int[]), 'leader_epoch', leader_epoch,
+    'partition_epoch', partition_epoch, 'bounds', (SELECT to_jsonb(x) FROM partition_bounds x WHERE {_OWN}),
+    'log_start_offset', greatest(
+      (SELECT earliest_log_offset FROM remote_log_partition x WHERE {_OWN}), (SELECT log_start_offset FROM coordinated_log x WHERE {_OWN}))
+  ) ORDER BY partition), '[]') FROM topic_partition p WHERE p.topic_id = t.topic_id)"""
 _DELETED: Final = f"""
-SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {saved_partitions("CAST(ARRAY[] AS int[])")} ELSE partitions END AS partitions,
+SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {SAVED_PARTITIONS} ELSE partitions END AS partitions,
   group_offsets, share_states, deleted_ms, kept_until_ms, restored_from
 FROM deleted_topic t WHERE {{condition}} ORDER BY topic_id
 """

@@ -1,7 +1,7 @@
 """`PositionStore` on PostgreSQL.
 
 `service_position` has one row for each run of the service that changed something. Its parent `database_position` has those of
-release 0.4.0 and earlier, and the reserved writers.
+the reserved writers. Stored by 0.4.0: the rows of all runs in the parent.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -25,7 +25,6 @@ from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.access import advance_access, advance_quotas
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, insert_partitions, to_uuid
-from aquifer_metadata.adapters.postgres.journal.shard_choice import has_several_shards
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import (
     has_unmarked_offsets,
@@ -139,7 +138,7 @@ async def restore(
         asdict(ClusterDefault(key=key, value=value))
         for key, value in sorted(newest.defaults.items())
     ]
-    # A manifest of release 0.4.0 or earlier lacks this time.
+    # Stored by 0.4.0: a manifest without this time.
     own_ms = current.forgotten_ms if current.cluster_id == newest.cluster_id else 0
     await connection.execute(
         update(tables.cluster).values(
@@ -245,22 +244,10 @@ def _gaps(stored: ClusterManifest | None, current: ClusterManifest) -> dict[uuid
 async def _check_may_restore(
     connection: AsyncConnection, result: RestoreResult, options: RestoreOptions
 ) -> None:
-    if result.known_logs and not options.restores_journal:
+    has_journal = result.known_logs or result.trashed_logs
+    if has_journal and not (options.restores_journal and options.restores_shards):
         raise PreconditionError(
-            "the cluster has coordinated topics, whose journal must be rebuilt too; upgrade the"
-            " aquifer command and the storage service",
-            reason=ErrorReason.NOT_READY,
-        )
-    if not options.restores_shards and (
-        any(log.shard for log in result.known_logs) or await has_several_shards(connection)
-    ):
-        raise PreconditionError(
-            "the cluster's journal has several shards; upgrade the aquifer command",
-            reason=ErrorReason.NOT_READY,
-        )
-    if result.trashed_logs and not (options.restores_journal and options.restores_shards):
-        raise PreconditionError(
-            "the trash has coordinated topics, whose logs must be rebuilt too; upgrade the aquifer command",
+            "the cluster or its trash has coordinated topics, whose journal must be rebuilt too; use the aquifer command of this release",
             reason=ErrorReason.NOT_READY,
         )
     if running := await running_brokers(connection):

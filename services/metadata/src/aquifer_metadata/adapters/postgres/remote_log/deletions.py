@@ -28,8 +28,8 @@ FIRST_PAGE: dict[str, Any] = {
 }
 
 # The condition is that of the index. Deletions recorded before migration 0002 have neither time nor broker.
-# A topic that still exists needs no wait, because its segments go to the store's trash. A topic that release 0.4.0 or
-# earlier deleted has no row in `deleted_topic`, so only the age of its mark protects it.
+# A topic that still exists needs no wait, because its segments go to the store's trash.
+# Stored by 0.4.0: a deleted topic without a row in `deleted_topic`, which only the age of its mark protects.
 UNFINISHED = text(f"""
 SELECT topic_id, partition, topic, delete_state, coalesce(delete_event_timestamp_ms, 0) AS event_timestamp_ms,
   coalesce(delete_broker_id, {_NO_BROKER}) AS broker_id

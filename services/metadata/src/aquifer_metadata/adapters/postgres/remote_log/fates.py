@@ -34,7 +34,7 @@ _CONFIRMATION_MS: Final = 300_000
 _REPORTED: Final = "greatest(0, p.earliest_log_offset, a.log_start_offset, l.log_start_offset)"
 CONFIRMED: Final = f"greatest(k.start_offset, {_REPORTED})"
 _IS_UNRECORDED: Final = f"{CONFIRMED} > coalesce((k.steps -> -1 ->> 1)::bigint, k.start_offset, 0)"
-# An earlier release has not recorded a deletion without a trash, but the history dates it.
+# Stored by 0.6.0: no record of a deletion without a trash, which the history dates all the same.
 FATE_COLUMNS: Final = f"""q.topic_id, q.partition, coalesce(p.topic, a.topic, t.name, k.topic) AS topic, t.configs, k.start_offset, k.steps,
   {_REPORTED} AS reported_offset, {CONFIRMED} AS confirmed_offset,
   p.earliest_log_offset, p.untiered_grace_ms, p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
@@ -214,7 +214,7 @@ class Fates:
         await self._change(connection, logs, final)
 
     async def record_missed(self) -> None:
-        """Records the rises that an earlier release or a rebuild has left unrecorded."""
+        """Records the rises that a rebuild has left unrecorded. Stored by 0.6.0: such rises."""
         while rows := await self._database.rows(_UNRECORDED):
             await self.record([(row.topic_id, row.partition) for row in rows])
 

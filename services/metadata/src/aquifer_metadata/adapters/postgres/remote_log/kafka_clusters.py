@@ -45,7 +45,7 @@ _NAMED_BEFORE: Final = text(
     "SELECT unnest(topic_ids) FROM kafka_broker WHERE cluster_id = :cluster_id AND broker_id = :broker_id"
 )
 _REPORT_UNCHANGED: Final = text(f"UPDATE kafka_broker SET {_TIMES} WHERE {_HAS_PREVIOUS}")
-# A service of release 0.4.0 stores reports without a revision.
+# Stored by 0.4.0: reports without a revision.
 _REVISIONS: Final = text("""
 SELECT cluster_id, broker_id, coalesce(revision::text, reported_at::text), reported_at > now() - CAST(:within_ms AS int) * interval '1 ms'
 FROM kafka_broker ORDER BY cluster_id, broker_id

@@ -17,7 +17,6 @@ from aquifer_core.text.escaping import shell_arguments
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.older_processes import older_process
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
@@ -181,8 +180,6 @@ async def _obstacle(connection: AsyncConnection, tip: TopicIdPartition, compacts
             f"offset {gap} is missing, and a value there would outlive its tombstone if it came back;"
             f" restore its objects, or give it up with {accept_command(tip.topic, tip.partition)}"
         )
-    if caller := await older_process(connection):
-        return f"a process of an earlier release has run in the last minute ({caller}); finish the upgrade"
     return ""
 
 

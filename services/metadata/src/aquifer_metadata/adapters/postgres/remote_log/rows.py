@@ -110,7 +110,7 @@ def segment_at_event(tip: TopicIdPartition, event: Columns) -> RemoteLogSegmentM
 
 
 def _rewrite_json(rewrite: SegmentRewrite) -> str:
-    """Encodes a rewrite without `erased_after`, because a service of release 0.4.0 fails on a field that it does not know."""
+    """Encodes a rewrite without `erased_after`, which the database does not keep."""
     return json.dumps(
         {key: value for key, value in asdict(rewrite).items() if key != "erased_after"}
     )

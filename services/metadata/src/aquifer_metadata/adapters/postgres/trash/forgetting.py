@@ -18,7 +18,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
-from aquifer_metadata.adapters.postgres.cluster.older_processes import runs_older_metadata
 from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -122,9 +121,9 @@ class TopicForgetting:
     async def _clean_before_ms(self, connection: AsyncConnection) -> int | None:
         """Returns the time before which a deletion has left nothing in shared objects.
 
-        It is None while a rebuild keeps them all, or a service of release 0.4.0 or earlier may export a manifest without `forgotten_ms`.
+        It is None while a rebuild keeps them all.
         """
-        if await unconfirmed_epochs(connection) or await runs_older_metadata(connection):
+        if await unconfirmed_epochs(connection):
             return None
         values = {"now_ms": self._clock.now_ms(), "kept_ms": self._kept_ms}
         return int(await connection.scalar(_CLEAN_BEFORE, values))

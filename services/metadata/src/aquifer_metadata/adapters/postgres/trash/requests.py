@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from aquifer.metadata.v1.trash_service_pb2 import MissingOffsets, TrashRequest
-from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicRequest as Reservation
 from aquifer_core.cluster_metadata.gaps import Gap, without
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, PreconditionError
@@ -27,7 +26,11 @@ from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
-from aquifer_metadata.adapters.postgres.trash.reservations import IS_RESERVED, SqlReservations
+from aquifer_metadata.adapters.postgres.trash.reservations import (
+    IS_RESERVED,
+    Reservation,
+    SqlReservations,
+)
 from aquifer_metadata.domain import trash
 
 _PAGE: Final = 100
@@ -114,8 +117,7 @@ class SqlTrashRequests:
             if (restore := request.restore).name:
                 if earlier.revision and not earlier.is_finished:
                     return earlier
-                asked = Reservation(name=restore.name, partitions=restore.min_partitions)
-                asked.source_topic_id = request.topic_id
+                asked = Reservation(restore.name, request.topic_id, restore.min_partitions)
                 restore.target.CopyFrom(await self._reservations.reserve_within(asked, connection))
                 restore.accepted.extend([gap async for gap in _not_owed(connection, request)])
             request.revision, request.is_due = earlier.revision, True

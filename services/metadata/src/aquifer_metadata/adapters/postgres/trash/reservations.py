@@ -4,9 +4,8 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicRequest as Reservation
 from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicResponse as Reserved
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
@@ -19,7 +18,6 @@ from aquifer_core.errors import (
     ErrorReason,
     InvalidRequestError,
     PreconditionError,
-    RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
@@ -30,11 +28,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_brokers, to_uuid
-from aquifer_metadata.adapters.postgres.engine.change_signal import (
-    CLUSTER,
-    ChangeSignal,
-    partition_signal,
-)
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.read_replica.source import KAFKA_TOPICS
@@ -82,10 +76,6 @@ added AS (
   WHERE NOT EXISTS (SELECT FROM known) RETURNING topic_id)
 SELECT topic_id FROM known UNION ALL SELECT topic_id FROM added
 """)
-_RESERVED_FOR: Final = text("""
-SELECT restored_from FROM deleted_topic WHERE name = :name AND restored_from IS NOT NULL
-UNION ALL SELECT restored_from FROM kafka_topic WHERE restored_name = :name LIMIT 1
-""")
 IS_RESERVED: Final = text("""
 SELECT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)
   OR EXISTS (SELECT FROM kafka_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)
@@ -102,6 +92,14 @@ SELECT greatest(0, (SELECT max(partition) + 1 FROM topic_partition WHERE topic_i
 """)
 
 
+class Reservation(NamedTuple):
+    """The name of a new topic, the topic whose segments it gets, and its minimum number of partitions."""
+
+    name: str
+    source_topic_id: str
+    partitions: int
+
+
 @dataclass(frozen=True, slots=True)
 class SqlReservations:
     """Implements `Reservations`."""
@@ -113,22 +111,13 @@ class SqlReservations:
     clock: Clock
     trace_id: Callable[[], str]
 
-    async def reserve(self, asked: Reservation) -> Reserved:
-        reserved = await self.database.write_contended(partial(self.reserve_within, asked))
-        self.signal.changed(CLUSTER)
-        return reserved
-
     async def reserve_within(self, asked: Reservation, connection: AsyncConnection) -> Reserved:
-        """As `reserve`, in a larger transaction."""
+        """Reserves the id of a topic that is to get another topic's segments. A repeated call returns the same id."""
         check_topic_name(name := asked.name)
         check_new_name(NewTopic(name=name))
         changes = await change_log.begin(connection)
         await check_topics_writable(connection)
-        source = asked.source_topic_id and to_uuid(KafkaUuid.parse(asked.source_topic_id))
-        if not (source_id := source or await connection.scalar(_RESERVED_FOR, {"name": name})):
-            raise RemoteResourceNotFoundError(
-                f"no restore has reserved the name {name!r}", reason=ErrorReason.TOPIC_NOT_FOUND
-            )
+        source_id = to_uuid(KafkaUuid.parse(asked.source_topic_id))
         values = {"name": name, "source": source_id, "topic_id": to_uuid(KafkaUuid.random())}
         if cluster_id := await connection.scalar(_KAFKA_CLUSTER, values):
             served = await connection.execute(KAFKA_TOPICS, {"cluster_id": cluster_id})

@@ -28,7 +28,6 @@ from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
     PartitionFactory,
     TopicDefaults,
 )
-from aquifer_metadata.adapters.postgres.cluster.older_processes import may_hide_topics
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -99,7 +98,7 @@ _FATES: Final = text("""
 SELECT id, EXISTS (SELECT FROM deleted_topic WHERE topic_id = id) AS is_kept FROM unnest(CAST(:topic_ids AS uuid[])) id
 WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = id)
 """)
-# A row of a topic that exists is left by release 0.4.0 or earlier, or by a rebuild that has found the topic alive.
+# A rebuild that has found a topic alive leaves its row here. Stored by 0.4.0: the row of a restored topic.
 _DUE: Final = f"""
 SELECT topic_id FROM deleted_topic d WHERE NOT {DELETION_SUSPENDED}
   AND (kept_until_ms <= least(:now_ms, {DATABASE_NOW_MS}) OR EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id))
@@ -204,11 +203,9 @@ class SqlTrashStore:
             await self._release(_DUE, values)
 
     async def hide_saved(self) -> None:
-        """Hides the topics that a rebuild or an earlier release has left saved, as soon as the cluster can host them."""
+        """Hides the topics that a rebuild has left saved, as soon as the cluster can host them. Stored by 0.5.0: every topic in the trash."""
         saved = [row.topic_id for row in await self._database.rows(_SAVED)]
         self._hide_at_s = {key: self._hide_at_s.get(key, 0.0) for key in saved}
-        if not saved or not await self._database.read(may_hide_topics):
-            return
         for topic_id in saved:
             if (now_s := self._clock.monotonic_s()) < self._hide_at_s[topic_id]:
                 continue

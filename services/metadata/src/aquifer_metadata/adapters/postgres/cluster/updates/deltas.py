@@ -46,7 +46,7 @@ async def load_delta(
     numbers: defaultdict[uuid.UUID, set[int]] = defaultdict(set)
     slices = TimeSlices()
     for row in logged:
-        # A replica of release 0.4.0 or earlier logs no partitions.
+        # A change of whole topics logs no partitions.
         named = (row.partitions or {}) if accepts_partial else {}
         for topic_id in row.topic_ids:
             if topic_id.hex in named:

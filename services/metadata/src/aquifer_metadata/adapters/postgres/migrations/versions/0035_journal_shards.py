@@ -28,15 +28,19 @@ END $$
 _COUNTERS = {"cluster": "version", "cluster_recovery": "manifest_sequence"}
 
 
-def upgrade() -> None:
-    # First, as in every transaction that changes the cluster.
-    op.execute("LOCK TABLE cluster IN EXCLUSIVE MODE")
+def create_triggers() -> None:
     op.execute(_CHECK_KNOWS_SHARDS)
     for table, counter in _COUNTERS.items():
         op.execute(
             f"CREATE TRIGGER check_knows_shards AFTER UPDATE ON {table} FOR EACH ROW WHEN (NEW.{counter} > OLD.{counter}"
             " AND current_setting('aquifer.knows_shards', true) IS DISTINCT FROM 'on') EXECUTE FUNCTION check_knows_shards()"
         )
+
+
+def upgrade() -> None:
+    # First, as in every transaction that changes the cluster.
+    op.execute("LOCK TABLE cluster IN EXCLUSIVE MODE")
+    create_triggers()
     op.add_column(
         "topic_partition", sa.Column("shard", sa.Integer, nullable=False, server_default="0")
     )

@@ -13,6 +13,7 @@ import io.aquifer.kafka.broker.KafkaRelease;
 import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
+import io.aquifer.kafka.config.SettingsException;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.convert.StorageErrors;
 import io.aquifer.kafka.rpc.Caller;
@@ -73,8 +74,14 @@ public final class MetadataClient implements AutoCloseable {
         this.telemetry = telemetry;
         endpoints = Endpoints.open(settings);
         caller = new Caller(endpoints, settings);
-        scheduler = Executors.newSingleThreadScheduledExecutor(Worker.threads("aquifer-metadata-watch"));
         TopicClaims claims = new TopicClaims(caller, settings.clusterId());
+        try {
+            claims.checkLevel(telemetry);
+        } catch (SettingsException error) {
+            endpoints.close();
+            throw error;
+        }
+        scheduler = Executors.newSingleThreadScheduledExecutor(Worker.threads("aquifer-metadata-watch"));
         views = new PartitionViews(endpoints, scheduler, settings);
         writes = new MetadataWrites(caller, claims, views, telemetry, settings);
         logDirs = new LogDirs(settings.logDir());

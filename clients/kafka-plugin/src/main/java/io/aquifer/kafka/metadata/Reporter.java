@@ -18,6 +18,7 @@ import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.broker.Shields;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.rpc.Caller;
+import io.aquifer.kafka.rpc.ClusterLevel;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.storage.StorageLink;
 import io.aquifer.kafka.telemetry.Failures;
@@ -180,6 +181,7 @@ final class Reporter implements AutoCloseable {
                 .setClusterId(settings.clusterId().orElseThrow())
                 .setBrokerId(settings.brokerNumber().orElseThrow())
                 .setReadsOnlyOwnSegments(storage.filter(each -> !each.hasPrevious()).isPresent())
+                .setLevel(ClusterLevel.LATEST)
                 .setKafkaVersion(RELEASE.name())
                 .putAllShieldProblems(SHIELDS.problems())
                 .setPendingDeletions(sources.deletions.count())

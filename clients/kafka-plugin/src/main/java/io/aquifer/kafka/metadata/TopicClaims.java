@@ -2,9 +2,12 @@ package io.aquifer.kafka.metadata;
 
 import aquifer.metadata.v1.KafkaClusterServiceGrpc;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ClaimKafkaTopicsRequest;
+import io.aquifer.kafka.config.SettingsException;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
+import io.aquifer.kafka.telemetry.Telemetry;
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Optional;
@@ -16,6 +19,8 @@ import org.apache.kafka.common.Uuid;
 
 /** Keeps a copy of a cluster, which has its topic ids under another cluster id, from changing the original's segments. Thread-safe. */
 final class TopicClaims {
+    private static final Duration LEVEL_CHECK = Duration.ofSeconds(2);
+
     private final Caller caller;
     private final Optional<String> clusterId;
     private final Map<Uuid, String> owners = new ConcurrentHashMap<>();
@@ -23,6 +28,25 @@ final class TopicClaims {
     TopicClaims(Caller caller, Optional<String> clusterId) {
         this.caller = caller;
         this.clusterId = clusterId;
+    }
+
+    /**
+     * Asks whether this jar is new enough for the cluster level. An outage must not keep Kafka from starting, so it passes; the later
+     * claims, which precede every change of a segment, are refused in the same way.
+     *
+     * @throws SettingsException the jar is too old.
+     */
+    void checkLevel(Telemetry telemetry) {
+        if (clusterId.isEmpty()) {
+            return;
+        }
+        try (Operation operation = telemetry.routine("report")) {
+            claim(operation, caller.within(LEVEL_CHECK), Set.of());
+        } catch (RpcException error) {
+            if (error.reason().equals("INVALID_CONFIGURATION")) {
+                throw new SettingsException("Aquifer's plugin does not start: " + error.getMessage());
+            }
+        }
     }
 
     /** Returns if the partition's topic is this cluster's. Asks the service the first time. */

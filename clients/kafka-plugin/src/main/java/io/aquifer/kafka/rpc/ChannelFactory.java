@@ -41,6 +41,7 @@ final class ChannelFactory {
      */
     ManagedChannel open(HostPort address, HostPort target, TlsMaterial material) {
         NettyChannelBuilder builder = NettyChannelBuilder.forAddress(address.host(), address.port())
+                .userAgent(ClusterLevel.USER_AGENT)
                 .maxInboundMessageSize(MAX_MESSAGE_BYTES)
                 .flowControlWindow(settings.number(Property.FETCH_WINDOW_BYTES))
                 .keepAliveTime(settings.number(Property.KEEPALIVE_MS), TimeUnit.MILLISECONDS)

@@ -20,12 +20,14 @@ import io.aquifer.kafka.GrpcRemoteStorageManager;
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.rpc.Caller;
+import io.aquifer.kafka.rpc.ClusterLevel;
 import io.aquifer.kafka.rpc.Endpoints;
 import io.aquifer.kafka.support.BuiltSegment;
 import io.aquifer.kafka.support.CuttingProxy;
 import io.aquifer.kafka.support.Eventually;
 import io.aquifer.kafka.support.ScriptedHealth;
 import io.aquifer.kafka.support.ScriptedMetadata;
+import io.aquifer.kafka.support.ScriptedStorage;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.Status;
@@ -40,6 +42,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.Uuid;
+import org.apache.kafka.common.config.ConfigException;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentId;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.junit.jupiter.api.AfterEach;
@@ -83,6 +86,19 @@ class ReporterTest {
             reports.otherOwners = Map.of();
             sender.send(operation, withLogStarts(0, 7));
             assertEquals(List.of("unchanged", "claim", "full", "claim", "unchanged", "claim", "claim", "full"), reports.calls);
+        }
+    }
+
+    @Test
+    void levelIsReportedAndAJarThatIsTooOldDoesNotStart() throws Exception {
+        Map<String, String> configs = Map.of("aquifer.metadata.endpoints", service.address(), "cluster.id", "own", "broker.id", "1");
+        try (GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {
+            manager.configure(configs);
+            Eventually.eventually("the level is reported", () -> reports.last.getLevel() == ClusterLevel.LATEST);
+        }
+        reports.refusesLevel = true;
+        try (GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {
+            assertThrows(ConfigException.class, () -> manager.configure(configs));
         }
     }
 
@@ -179,6 +195,7 @@ class ReporterTest {
         private final List<Long> rests = new CopyOnWriteArrayList<>();
         private volatile long revision;
         private volatile boolean losesResponse;
+        private volatile boolean refusesLevel;
 
         @Override
         public void reportKafkaBroker(ReportKafkaBrokerRequest request, StreamObserver<ReportKafkaBrokerResponse> observer) {
@@ -202,6 +219,10 @@ class ReporterTest {
 
         @Override
         public void claimKafkaTopics(ClaimKafkaTopicsRequest request, StreamObserver<ClaimKafkaTopicsResponse> observer) {
+            if (refusesLevel) {
+                observer.onError(ScriptedStorage.error(Status.Code.INVALID_ARGUMENT, "INVALID_CONFIGURATION", null));
+                return;
+            }
             answer("claim", observer, ClaimKafkaTopicsResponse.newBuilder().putAllOtherOwners(otherOwners).build());
         }
 

@@ -1,0 +1,1 @@
+"""What lets processes of two releases serve one cluster."""

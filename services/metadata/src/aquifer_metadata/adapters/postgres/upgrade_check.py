@@ -1,0 +1,67 @@
+"""Refuses a migration while processes run from which no rolling upgrade leads here."""
+
+import asyncio
+from typing import Final
+
+from aquifer_core.errors import ErrorReason, PreconditionError
+from aquifer_core.upgrade import previous_release
+from sqlalchemy import text
+
+from aquifer_metadata.adapters.postgres.engine.change_signal import CHANNEL
+from aquifer_metadata.adapters.postgres.engine.database import Database
+
+_WATCH_S: Final = 12.0
+"""Longer than the pause between two heartbeats of a broker, or two reports of the plugin."""
+_POLL_S: Final = 0.25
+_FIRST_WITH_KAFKA_REPORTS: Final = "0019"
+
+_LISTENER: Final = text(f"""
+SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND query LIKE 'LISTEN "{CHANNEL}"%')
+""")
+_LEASES: Final = "SELECT 'broker ' || broker_id AS name, lease_expires_at AS sign FROM broker WHERE alive AND lease_expires_at > now()"
+_KAFKA_REPORTS: Final = f"""
+SELECT 'the plugin of Apache Kafka''s broker ' || broker_id, reported_at FROM kafka_broker WHERE reported_at > now() - interval '{_WATCH_S} s'
+"""
+_FEATURES: Final = text(
+    "SELECT broker_id, features FROM broker WHERE alive AND lease_expires_at > now()"
+)
+
+
+async def check_may_migrate(database: Database, current: str) -> None:
+    """Raises `PreconditionError` if a process that is older than the previous release serves the schema `current`. It changes nothing."""
+    if current >= previous_release.SCHEMA:
+        running = await _unsupported_broker(database)
+    elif await database.scalar(_LISTENER):
+        running = "a metadata service"
+    else:
+        running = await _renewing_process(database, current)
+    if running:
+        raise PreconditionError(
+            f"{running} of a release before {previous_release.VERSION} is running, so the schema stays at {current};"
+            f" a rolling upgrade is possible only from {previous_release.VERSION}. Either stop all of Aquifer's services and brokers"
+            f" and migrate again, or first upgrade all of them to {previous_release.VERSION}",
+            reason=ErrorReason.SCHEMA_MISMATCH,
+            metadata={"found": current},
+        )
+
+
+async def _unsupported_broker(database: Database) -> str | None:
+    """Names a broker that an unfinished upgrade to the previous release has left behind."""
+    for broker_id, features in await database.rows(_FEATURES):
+        if previous_release.split_level(features)[1] < previous_release.LEVEL:
+            return f"broker {broker_id}"
+    return None
+
+
+async def _renewing_process(database: Database, current: str) -> str | None:
+    """Names a process that renews its lease or its report. A pooler hides the metadata service, and a killed broker's lease lasts a while."""
+    has_reports = current >= _FIRST_WITH_KAFKA_REPORTS
+    query = text(f"{_LEASES} UNION ALL {_KAFKA_REPORTS}" if has_reports else _LEASES)
+    first = set(map(tuple, await database.rows(query)))
+    for _ in range(round(_WATCH_S / _POLL_S) if first else 0):
+        await asyncio.sleep(_POLL_S)
+        if not (signs := set(map(tuple, await database.rows(query)))):
+            break
+        if renewed := signs - first:
+            return str(min(renewed)[0])
+    return None

@@ -1,0 +1,119 @@
+"""Raises the cluster level once every process supports a higher one, and says who holds it back.
+
+A process counts while it may come back as it is. That covers one that runs, one that is silent and has no successor, and for a while
+one that was stopped, because an operator may be about to restart it unchanged. Registered brokers, and those of Apache Kafka that have
+reported, count until they are removed, as in Kafka.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
+
+import structlog
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.health.roster import STOPPED, Replica
+from aquifer_core.text.amounts import as_duration
+from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.upgrade.level import LATEST_LEVEL, check_level
+
+logger = structlog.get_logger(__name__)
+
+STOPPED_COUNTS_MS: Final = 600_000
+_MAX_NAMES: Final = 5
+
+
+class LevelStore(Protocol):
+    """Keeps the cluster level."""
+
+    async def level(self) -> int:
+        """Returns the stored level."""
+
+    async def broker_levels(self) -> Mapping[int, int]:
+        """Returns the level of every registered broker by id, whether or not it runs."""
+
+    async def raise_level(self, level: int) -> int:
+        """Raises the level unless a registered broker is below the new one, and returns the stored level."""
+
+
+class Member(NamedTuple):
+    """A process that counts, and the highest level that it supports.
+
+    Attributes:
+        release: If it is not running, what makes it stop counting.
+    """
+
+    name: str
+    level: int
+    release: str = ""
+
+
+class LevelKeeper:
+    """One replica's view of the level. `level` is at most one survey of the roster old."""
+
+    def __init__(self, store: LevelStore) -> None:
+        self._store = store
+        self.level = 0
+
+    async def start(self) -> None:
+        """Reads the level, and raises `InvalidConfigurationError` if this service is too old for it."""
+        self.level = await self._store.level()
+        check_level("this metadata service", LATEST_LEVEL, self.level)
+
+    async def review(
+        self, stored_level: int, replicas: Iterable[Replica], plugins: Iterable[Member]
+    ) -> list[Member]:
+        """Raises the level as far as all processes allow, and returns those that lack this release's latest level."""
+        self.level = stored_level
+        members = {member.name: member for member in (*_counted(replicas), *plugins)}
+        if stored_level < LATEST_LEVEL:
+            for broker_id, level in (await self._store.broker_levels()).items():
+                name = f"broker {broker_id}"
+                if name not in members or members[name].level > level:
+                    members[name] = Member(name, level, f"`aquifer brokers remove {broker_id}`")
+            lowest = min([int(LATEST_LEVEL), *(member.level for member in members.values())])
+            if lowest > stored_level:
+                self.level = await self._store.raise_level(lowest)
+                logger.info("cluster_level_changed", before=stored_level, level=self.level)
+        return sorted(member for member in members.values() if member.level < LATEST_LEVEL)
+
+
+def level_findings(level: int, behind: Sequence[Member]) -> Iterator[Finding]:
+    """Yields an error for the processes that are below the level, and a warning for those that keep it from rising."""
+    if outdated := [member for member in behind if member.level < level]:
+        yield FindingCode.PROCESS_OUTDATED.found(
+            "cluster level",
+            f"the cluster is at level {level}, which is too new for {_names(outdated)}",
+            _remedy(outdated),
+        )
+    if holding := [member for member in behind if member.level == level]:
+        yield FindingCode.LEVEL_HELD_BACK.found(
+            "cluster level",
+            f"the cluster stays at level {level} of {LATEST_LEVEL:d} because of {_names(holding)}",
+            _remedy(holding),
+        )
+
+
+def _counted(replicas: Iterable[Replica]) -> Iterator[Member]:
+    """Yields the replicas that count, the lowest level last. Replicas on the loopbacks of several hosts share a name."""
+    for replica in sorted(replicas, key=lambda replica: -replica.level):
+        if not replica.is_gone:
+            yield Member(replica.name, replica.level)
+        elif replica.is_replaced:
+            continue
+        elif replica.state != STOPPED:
+            forget = f"`aquifer services forget {shell_arguments(replica.address)}`"
+            yield Member(replica.name, replica.level, forget)
+        elif replica.reported_ago_ms < STOPPED_COUNTS_MS:
+            left = as_duration(STOPPED_COUNTS_MS - replica.reported_ago_ms)
+            yield Member(replica.name, replica.level, f"a wait of {left}")
+
+
+def _names(members: Sequence[Member]) -> str:
+    more = f" and {len(members) - _MAX_NAMES} more" if members[_MAX_NAMES:] else ""
+    return ", ".join(member.name for member in members[:_MAX_NAMES]) + more
+
+
+def _remedy(members: Sequence[Member]) -> str:
+    upgrade = "upgrade each of them" if members[1:] else "upgrade it"
+    if (gone := next((member for member in members if member.release), None)) is None:
+        return upgrade
+    return f"{upgrade}. If {gone.name} is gone for good, it stops counting after {gone.release}"
