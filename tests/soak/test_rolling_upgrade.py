@@ -1,45 +1,48 @@
-"""Rolling upgrades under load, in the order of docs/install/upgrading.md, lose nothing.
+"""A rolling upgrade from the previous release, under load and in the order of docs/install/upgrading.md, loses nothing.
 
-The releases are built under build/, unless AQUIFER_TEST_RELEASED_CHECKOUT names a checkout of 0.1.0 with its .venv.
+The cluster level rises only after the last process. The previous release is built under build/.
 """
 
 import asyncio
-import itertools
+import json
 import os
 import re
 import subprocess
 import sys
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import psutil
 import pytest
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_core.upgrade import previous_release
+from aquifer_core.upgrade.level import LATEST_LEVEL
 from aquifer_rpc.channel import connect
 from aquifer_standalone.ports import LOOPBACK, hold_port
+from aquifer_standalone.programs import run_program
 from aquifer_standalone.readiness import grpc_serving
 from aquifer_standalone.stack import STATELESS, Stack
 from aquifer_standalone.supervisor import Supervisor
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from fixtures.apache_kafka.cluster import KafkaSuite, KafkaTopic, in_a_loop, kafka_stack_settings
 from fixtures.clients.kafka_traffic import assert_same, consume
 from fixtures.clients.steady_traffic import SteadyTraffic
 from fixtures.deployment.main_job import aquifer_command, succeed
 from fixtures.deployment.members import ROOT
-from fixtures.metadata.cluster_calls import snapshot
+from fixtures.deployment.previous_release import PREVIOUS_COMMIT
 from fixtures.polling import eventually
 from fixtures.stack.suite import RunningSuite, assert_nothing_unforeseen, quick_settings
 from fixtures.stack.tiered_topic import TieredTopic
+from history.apache.releases import released_plugin
 from matrix.clients import ZONE
 from matrix.cluster import COORDINATED
 from matrix.fleet import running_fleet
 from matrix.libraries import current_libraries, records_only
 from matrix.report import errors, stalls
 
-RELEASE_0_1, RELEASE_0_3, RELEASE_0_4 = "c2cb63b", "6c16e058", "aaded036"
 BROKERS = (1, 2, 3)
 SERVICES = ("metadata", "metadata-2", "storage", "storage-2", "manager")
 BROKER_NAMES = tuple(f"broker-{n}" for n in BROKERS)
@@ -73,6 +76,53 @@ class UpgradingSuite(RunningSuite):
             self.stack.supervisor.child(name).spec = self._current[name]
         assert psutil.Process(self.pid(name)).cmdline()[0] == sys.executable
 
+    async def status(self):
+        """Returns what `aquifer status` says, whether or not it fails."""
+        argv = aquifer_command(self.stack.address)("status", "--json")
+        return json.loads((await run_program(argv, timeout_s=DEADLINE_S, errors_apart=True)).output)
+
+    async def check_level(self, behind):
+        """Waits until `status` names so many processes as older. The level is the previous one while there is any."""
+
+        async def level():
+            found = (await self.status())["cluster_level"]
+            if found and behind:
+                assert found["level"] == previous_release.LEVEL
+            return found if found and len(found["behind"]) == behind else None
+
+        found = await eventually(level, DEADLINE_S, 1)
+        print("level", found)
+        assert found["level"] == (previous_release.LEVEL if behind else LATEST_LEVEL)
+
+    async def check_healthy(self):
+        async def is_healthy():
+            status = await self.status()
+            print(status["errors"], status["warnings"])
+            return status["ok"]
+
+        await eventually(is_healthy, DEADLINE_S, 2)
+        assert not [each.name for each in self.stack.supervisor.status() if each.restarts]
+
+    @asynccontextmanager
+    async def downgraded(self, name):
+        """Runs the previous release in place of a process, without waiting for it to be ready, and yields that process."""
+        spec = self._as_released(self._current[name])
+        log = self._settings.data_dir / f"{name}-downgraded.log"
+        async with self.stopped(name):
+            with log.open("wb") as output:
+                process = await asyncio.create_subprocess_exec(
+                    *spec.argv, env=os.environ | spec.env, stdout=output, stderr=output
+                )
+            try:
+                await eventually(
+                    lambda: "supports only cluster level 1" in log.read_text(), DEADLINE_S
+                )
+                yield process
+            finally:
+                if process.returncode is None:
+                    process.terminate()
+                await process.wait()
+
     async def _live(self):
         self._loop, self._stop = asyncio.get_running_loop(), asyncio.Event()
         self.stack = stack = Stack(self._settings)
@@ -97,7 +147,7 @@ class UpgradingSuite(RunningSuite):
                 self._current[name] = replace(
                     spec, env={k: v.replace(first, both) for k, v in spec.env.items()}
                 )
-        for file in self._settings.data_dir.glob("broker-*.properties"):
+        for file in self._settings.data_dir.rglob("*-[0-9].properties"):
             file.write_text(file.read_text().replace(first, both))
         self._current[f"{service}-2"] = replace(
             original,
@@ -119,19 +169,32 @@ class UpgradingSuite(RunningSuite):
         )
 
 
-def checkout_of(release):
-    if release == RELEASE_0_1 and (given := os.environ.get("AQUIFER_TEST_RELEASED_CHECKOUT")):
-        return Path(given).resolve()
-    folder = ROOT / "build" / f"released-{release}"
+class UpgradingKafka(UpgradingSuite, KafkaSuite):
+    async def replace_jar(self, name, jar):
+        async with self.stopped(name):
+            [file] = self._settings.data_dir.rglob(f"{name}.properties")
+            file.write_text(re.sub(r"(?<=manager.class.path=).*", str(jar), file.read_text()))
+
+
+@pytest.fixture(scope="module")
+def released():
+    """A checkout of the previous release with its .venv."""
+    folder = ROOT / "build" / f"released-{PREVIOUS_COMMIT}"
     if not (folder / ".venv/installed").exists():
         folder.mkdir(parents=True, exist_ok=True)
-        archive = subprocess.check_output(["git", "archive", release], cwd=ROOT)
+        archive = subprocess.check_output(["git", "archive", PREVIOUS_COMMIT], cwd=ROOT)
         subprocess.run(["tar", "-xf", "-"], input=archive, cwd=folder, check=True)
         subprocess.run(["make", "setup"], cwd=folder, check=True)
     return folder
 
 
-def upgrading(release, data_dir, **more):
+def running(suite):
+    suite.start()
+    yield suite
+    suite.stop()
+
+
+def node_settings(data_dir, **more):
     settings = quick_settings(
         data_dir,
         brokers=len(BROKERS),
@@ -141,23 +204,28 @@ def upgrading(release, data_dir, **more):
         },
         broker={"log.retention.check.interval.ms": "1000"},
     )
-    suite = UpgradingSuite(replace(settings, **more), checkout_of(release))
-    suite.start()
-    yield suite
-    suite.stop()
+    return replace(settings, **more)
 
 
-@pytest.fixture(params=[RELEASE_0_1, RELEASE_0_4])
-def cluster(request, tmp_path):
-    yield from upgrading(request.param, tmp_path)
+@pytest.fixture
+def with_disks(tmp_path, released):
+    yield from running(UpgradingSuite(node_settings(tmp_path), released))
 
 
-@pytest.fixture(params=[RELEASE_0_3, RELEASE_0_4])
-def coordinated(request, tmp_path):
-    """A broker with a disk, and two stateless ones in the clients' zone. Three coordinators justify a shard each."""
-    stateless = {**STATELESS, "broker.rack": ZONE}
-    brokers = {1: {"broker.rack": "a"}, 2: stateless, 3: stateless}
-    yield from upgrading(request.param, tmp_path, coordinators=4, broker_overrides=brokers)
+@pytest.fixture
+def stateless(tmp_path, released):
+    """Two of the brokers are in the clients' zone. Three coordinators get a shard each."""
+    racks = {1: "a", 2: ZONE, 3: ZONE}
+    brokers = {number: {**STATELESS, "broker.rack": rack} for number, rack in racks.items()}
+    settings = node_settings(tmp_path, coordinators=3, broker_overrides=brokers)
+    yield from running(UpgradingSuite(settings, released))
+
+
+@pytest.fixture
+def beside_kafka(tmp_path, released, kafka_installation):
+    jar = in_a_loop(partial(released_plugin, PREVIOUS_COMMIT))
+    settings = kafka_stack_settings(tmp_path, kafka_installation, jar, brokers=2)
+    yield from running(UpgradingKafka(settings, released))
 
 
 async def wait_for_progress(topic, traffic):
@@ -189,107 +257,98 @@ async def journal_of(stack):
         return await GrpcJournalStore(channel).describe()
 
 
-async def test_nothing_is_lost_duplicated_or_changed(cluster):
-    topics = [TieredTopic(cluster, f"on-broker-{number}", 1) for number in BROKERS]
-    for number, topic in zip(BROKERS, topics, strict=True):
-        await topic.create(TOPIC_CONFIG, leaders=[number])
+async def upgrade_under_load(cluster, topics, steps):
+    """Takes the steps, each of which upgrades one process, and checks the topics' records and a group's offset."""
     offset = partial(asyncio.to_thread, group_offset, cluster.bootstrap, topics[0].name)
-    order = (*SERVICES, *BROKER_NAMES)
-    steps = [cluster.migrate, *(partial(cluster.upgrade, name) for name in order)]
-    with ExitStack() as running:
+    with ExitStack() as started:
         load = [
-            running.enter_context(SteadyTraffic(cluster.bootstrap, t.name, **PACE)) for t in topics
+            started.enter_context(SteadyTraffic(cluster.bootstrap, t.name, **PACE)) for t in topics
         ]
         await asyncio.gather(*map(wait_for_progress, topics, load))
-        for number, step in enumerate(steps, start=1):
-            await eventually(partial(offset, commit=number), DEADLINE_S)
+        for number, step in enumerate([cluster.migrate, *steps]):
+            await eventually(partial(offset, commit=number + 1), DEADLINE_S)
             await step()
             await asyncio.gather(*map(wait_for_progress, topics, load))
-            assert await eventually(offset, DEADLINE_S) == number
+            assert await eventually(offset, DEADLINE_S) == number + 1
+            if number:
+                await cluster.check_level(behind=len(steps) - number)
 
     aquifer = aquifer_command(cluster.stack.address)
     for topic, traffic in zip(topics, load, strict=True):
         acked = traffic.acked
+        print(topic.name, len(acked), "records")
         assert [record.offset for record in acked] == list(range(len(acked)))
-        assert (await topic.until_cold()).end == len(acked)
+        assert (await topic.offsets()).end == len(acked)
         assert_same(
             await asyncio.to_thread(consume, cluster.bootstrap, topic.name, len(acked)), acked
         )
         await succeed(aquifer("segments", "verify", "--topic", topic.name))
-        await succeed(aquifer("scrub", topic.name))
-    assert not [each.name for each in cluster.stack.supervisor.status() if each.restarts]
+    await cluster.check_healthy()
+
+
+async def test_brokers_with_disks(with_disks):
+    cluster = with_disks
+    topics = [TieredTopic(cluster, f"on-broker-{number}", 1) for number in BROKERS]
+    for number, topic in zip(BROKERS, topics, strict=True):
+        await topic.create(TOPIC_CONFIG, leaders=[number])
+    order = (*SERVICES, *cluster.stack.coordinators, *BROKER_NAMES)
+
+    await upgrade_under_load(cluster, topics, [partial(cluster.upgrade, name) for name in order])
+
+    for topic in topics:
+        await topic.until_cold()
+        await succeed(aquifer_command(cluster.stack.address)("scrub", topic.name))
     assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))
+    async with cluster.downgraded("broker-3") as broker:
+        assert await asyncio.wait_for(broker.wait(), DEADLINE_S) != 0
+    for name in ("storage-2", "manager"):
+        async with cluster.downgraded(name):
+            findings = (await cluster.status())["findings"]
+            assert "process_outdated" in {finding["code"] for finding in findings}
+    await cluster.check_healthy()
 
 
-async def serve_second_shard_beside(cluster, older):
-    """An older coordinator that comes back gets no shard, even while no other runs."""
-    stack = cluster.stack
-    async with connect(stack.address("metadata")) as channel:
-        topics = (await snapshot(ClusterMetadataServiceStub(channel))).snapshot.topics
-    name = next(topic.name for topic in topics if topic.partitions[0].shard)
-    with SteadyTraffic(cluster.bootstrap, name, **PACE) as traffic:
-        await eventually(partial(traffic.has_gone_on, (0, 0)), DEADLINE_S, 0.5)
-        async with AsyncExitStack() as stopped:
-            for other in set(stack.coordinators) - {older}:
-                await stopped.enter_async_context(cluster.stopped(other))
+async def test_beside_apache_kafka(beside_kafka, kafka_plugin):
+    cluster = beside_kafka
+    topic = KafkaTopic(cluster, "tiered", 1)
+    await topic.create_on([[2, 1]], TOPIC_CONFIG | {"segment.bytes": str(1 << 20)})
+    services = [each.name for each in cluster.stack.supervisor.status() if each.name in SERVICES]
+    steps = [partial(cluster.upgrade, name) for name in sorted(services, key=SERVICES.index)]
+    steps += [partial(cluster.replace_jar, f"kafka-{number}", kafka_plugin) for number in (2, 1)]
 
-            def refusals():
-                return cluster.log_text(older).count("several shards; upgrade it")
-
-            async def has_no_owner():
-                return not any(shard.owner for shard in (await journal_of(stack)).shards)
-
-            # A coordinator that stops while it acquires a shard leaves that lease to expire.
-            await eventually(has_no_owner, DEADLINE_S, 0.5)
-            before = refusals()
-            await eventually(lambda: refusals() > before + 1, DEADLINE_S, 0.5)
-            assert await has_no_owner()
-        await eventually(partial(traffic.has_gone_on, traffic.progress()), DEADLINE_S, 0.5)
-    assert [record.offset for record in traffic.acked] == list(range(len(traffic.acked)))
+    await upgrade_under_load(cluster, [topic], steps)
 
 
-async def test_coordinated_topics_are_served_throughout(coordinated):
+async def test_stateless_brokers(stateless):
     """An idempotent producer shows duplicates; the fleet adds zones, groups and transactions."""
-    cluster, stack = coordinated, coordinated.stack
+    cluster, stack = stateless, stateless.stack
     config = COORDINATED | {"segment.bytes": TOPIC_CONFIG["segment.bytes"]}
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
-    await create(admin, "steady", 1, config)
-    names = map("further-{}".format, itertools.count())
-
-    async def shards_after_a_new_topic():
-        await eventually(lambda: create(admin, next(names), 1, config), DEADLINE_S, 1)
-        return len((await journal_of(stack)).shards)
-
+    await create(admin, "steady", 3, config)
+    assert len((await journal_of(stack)).shards) > 1
     libraries = [
         records_only(each)
         for each in await current_libraries()
         if each.name in ("java-4", "librdkafka")
     ]
-    active = await eventually(stack.active_coordinator, DEADLINE_S)
-    forgotten, *standby_first = sorted(stack.coordinators, key=lambda name: name == active)
-    order = (*SERVICES, *standby_first, *BROKER_NAMES)
+    order = (*SERVICES, *stack.coordinators, *BROKER_NAMES)
     steps = {"migrate": cluster.migrate} | {name: partial(cluster.upgrade, name) for name in order}
     logs = stack.settings.data_dir / "logs"
     async with running_fleet(libraries, cluster.bootstrap, logs, topic_config=config) as fleet:
         with SteadyTraffic(cluster.bootstrap, "steady", **PACE) as traffic:
-            for name, step in steps.items():
+            for number, (name, step) in enumerate(steps.items()):
                 await fleet.go_through(name, step)
                 await eventually(partial(traffic.has_gone_on, traffic.progress()), DEADLINE_S, 0.5)
-                assert await shards_after_a_new_topic() == 1, f"after {name}"
+                if number:
+                    await cluster.check_level(behind=len(order) - number)
         assert not await fleet.lost_records(cluster.bootstrap)
     assert not stalls(fleet.outcomes) + errors(fleet.outcomes)
 
-    async def is_sharded():
-        return await shards_after_a_new_topic() > 1
-
-    async with cluster.stopped(forgotten):
-        await eventually(is_sharded, DEADLINE_S, 5)
-    await serve_second_shard_beside(cluster, forgotten)
-
     acked = traffic.acked
+    print("steady", len(acked), "records")
     assert [record.offset for record in acked] == list(range(len(acked)))
     assert_same(await asyncio.to_thread(consume, cluster.bootstrap, "steady", len(acked)), acked)
     assert any("steady" in key for key in stack.object_sizes()), "nothing was tiered"
     await succeed(aquifer_command(stack.address)("segments", "verify", "--topic", "steady"))
-    assert not [each.name for each in stack.supervisor.status() if each.restarts]
+    await cluster.check_healthy()
     assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))

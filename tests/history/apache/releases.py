@@ -13,8 +13,7 @@ from aquifer_standalone.kafka.installation import (
     maven,
 )
 from fixtures.apache_kafka.class_archive import archive_classes
-
-_RELEASE_0_4 = "aaded036"
+from fixtures.deployment.previous_release import PREVIOUS_COMMIT
 
 
 class Release(NamedTuple):
@@ -27,7 +26,7 @@ async def upgrade_path(plugin):
     installations = [await install(version) for version in reversed(VERSIONS)]
     for installation in installations:
         await archive_classes(installation)
-    first = Release(installations[0], await released_plugin(_RELEASE_0_4))
+    first = Release(installations[0], await released_plugin(PREVIOUS_COMMIT))
     return [first, *(Release(installation, plugin) for installation in installations)]
 
 
