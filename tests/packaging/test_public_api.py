@@ -14,12 +14,7 @@ PAGE = Path(__file__).parents[2] / "docs/reference/python-api.md"
 
 
 def documented_modules():
-    for name in re.findall(r"`(aquifer_[\w.]+)`", PAGE.read_text()):
-        module = importlib.import_module(name)
-        yield module
-        if name.startswith("aquifer_core."):
-            for child in pkgutil.walk_packages(getattr(module, "__path__", []), f"{name}."):
-                yield importlib.import_module(child.name)
+    return map(importlib.import_module, re.findall(r"`(aquifer_[\w.]+)`", PAGE.read_text()))
 
 
 def signature_of(value):

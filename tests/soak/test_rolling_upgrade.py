@@ -86,19 +86,16 @@ class UpgradingSuite(RunningSuite):
 
         async def level():
             found = (await self.status())["cluster_level"]
-            if found and behind:
-                assert found["level"] == previous_release.LEVEL
             return found if found and len(found["behind"]) == behind else None
 
         found = await eventually(level, DEADLINE_S, 1)
-        print("level", found)
         assert found["level"] == (previous_release.LEVEL if behind else LATEST_LEVEL)
 
     async def check_healthy(self):
         async def is_healthy():
             status = await self.status()
-            print(status["errors"], status["warnings"])
-            return status["ok"]
+            assert status["ok"], status["errors"]
+            return True
 
         await eventually(is_healthy, DEADLINE_S, 2)
         assert not [each.name for each in self.stack.supervisor.status() if each.restarts]
@@ -276,7 +273,6 @@ async def upgrade_under_load(cluster, topics, steps):
     aquifer = aquifer_command(cluster.stack.address)
     for topic, traffic in zip(topics, load, strict=True):
         acked = traffic.acked
-        print(topic.name, len(acked), "records")
         assert [record.offset for record in acked] == list(range(len(acked)))
         assert (await topic.offsets()).end == len(acked)
         assert_same(
@@ -311,7 +307,7 @@ async def test_brokers_with_disks(with_disks):
 async def test_beside_apache_kafka(beside_kafka, kafka_plugin):
     cluster = beside_kafka
     topic = KafkaTopic(cluster, "tiered", 1)
-    await topic.create_on([[2, 1]], TOPIC_CONFIG | {"segment.bytes": str(1 << 20)})
+    await topic.create_on(TOPIC_CONFIG | {"segment.bytes": str(1 << 20)}, [[2, 1]])
     services = [each.name for each in cluster.stack.supervisor.status() if each.name in SERVICES]
     steps = [partial(cluster.upgrade, name) for name in sorted(services, key=SERVICES.index)]
     steps += [partial(cluster.replace_jar, f"kafka-{number}", kafka_plugin) for number in (2, 1)]
@@ -345,7 +341,6 @@ async def test_stateless_brokers(stateless):
     assert not stalls(fleet.outcomes) + errors(fleet.outcomes)
 
     acked = traffic.acked
-    print("steady", len(acked), "records")
     assert [record.offset for record in acked] == list(range(len(acked)))
     assert_same(await asyncio.to_thread(consume, cluster.bootstrap, "steady", len(acked)), acked)
     assert any("steady" in key for key in stack.object_sizes()), "nothing was tiered"

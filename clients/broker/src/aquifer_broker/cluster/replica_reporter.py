@@ -173,7 +173,7 @@ class ReplicaReporter:
             return False
 
     def _is_recorded(self, info: PartitionInfo, log: PartitionLog) -> bool:
-        """Whether the cluster has been told where a log is. A metadata service of release 0.7.0 never shows that."""
+        """Whether the cluster has been told where a log is. Having told it is enough, so that a service which drops the fact is not told without end."""
         directory = str(log.directory_id)
         told = self._told_directories.get(log.topic_id_partition.topic_id, {}).get(info.partition)
         is_told = told == (info.leader_epoch, info.partition_epoch, directory)

@@ -369,7 +369,7 @@ class RegisterBrokerResponse(_message.Message):
     uses_metadata_topic: _builtins.bool
     """Whether the manager keeps segment metadata in the metadata topic."""
     limits_copies: _builtins.bool
-    """Whether the manager applies `copy_max_bytes_per_second`."""
+    """Always true. Only `previous_release` reads it."""
     def __init__(
         self,
         *,

@@ -323,9 +323,9 @@ class LinkReport(_message.Message):
     matches_no_group: _builtins.bool
     """The source has groups, and none of them matches the link's pattern."""
     has_checklist: _builtins.bool
-    """The manager is of a release that has a checklist."""
+    """Always true. Only `previous_release` reads it."""
     watches_writers: _builtins.bool
-    """The manager is of a release that knows `Promotion.expects_no_writes`, and reports `stored_fences`."""
+    """Always true. Only `previous_release` reads it."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicProgress]:
         """The linked and promoted topics, and those that cannot be linked."""

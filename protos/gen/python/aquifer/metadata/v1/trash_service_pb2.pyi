@@ -1055,7 +1055,7 @@ Global___RestoredPartition: _TypeAlias = RestoredPartition  # noqa: Y015
 
 @_typing.final
 class Erasure(_message.Message):
-    """The part of a request that only an erasure has. It takes the segments that these bounds choose, as in `EmptyTrashRequest`, and all
+    """The part of a request that only an erasure has. It takes the segments that these bounds choose, and all
     that end below their partition's kept start.
     """
 
