@@ -159,7 +159,7 @@ migration:
 storage:
   replicas: 2
   maxUnavailable: 1
-  # Time for clients to learn a new address: CoreDNS caches for 30 s, and a plugin of release 0.6.0 or earlier for 35 s more.
+  # Time for clients to learn a new address: the 30 s for which CoreDNS caches, with a wide margin.
   # A rollout waits this long after each new pod, and a storage or metadata pod serves this long after its deletion.
   minReadySeconds: 70
   terminationGracePeriodSeconds: 60

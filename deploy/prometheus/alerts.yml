@@ -4,8 +4,7 @@ groups:
   - name: aquifer
     rules:
       - alert: AquiferSilent
-        # Processes before 0.5.0 export only their probes.
-        expr: absent(aquifer_process_up_ratio) and absent(aquifer_probe_up_ratio)
+        expr: absent(aquifer_process_up_ratio)
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -14,10 +13,9 @@ groups:
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferServiceSilent
         expr: >-
-          (count by (service_name)
-          (last_over_time(aquifer_process_up_ratio[1d]) or last_over_time(aquifer_probe_up_ratio[1d]))
-          unless count by (service_name) (aquifer_process_up_ratio or aquifer_probe_up_ratio))
-          * scalar(count(aquifer_process_up_ratio or aquifer_probe_up_ratio)) > 0
+          (count by (service_name) (last_over_time(aquifer_process_up_ratio[1d]))
+          unless count by (service_name) (aquifer_process_up_ratio))
+          * scalar(count(aquifer_process_up_ratio)) > 0
         for: 5m
         labels: {severity: critical}
         annotations:

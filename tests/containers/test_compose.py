@@ -10,11 +10,12 @@ from functools import partial
 
 import pytest
 from aquifer_core import __version__
-from fixtures.containers.images import LAST_VERSION, copy_checkout, copy_last_release
+from fixtures.containers.images import copy_checkout, copy_last_release
 from fixtures.containers.kafka_image import stand_in_if_needed
 from fixtures.containers.load import EVERY_KIND, TIERED, Load, until, until_tiered
 from fixtures.deployment.manual import block
 from fixtures.deployment.members import ROOT
+from fixtures.deployment.previous_release import PREVIOUS_VERSION
 from fixtures.deployment.shell import Shell
 
 PROJECT = "aquifer-test"
@@ -75,8 +76,8 @@ def test_a_cluster_is_upgraded_restarted_and_stopped_with_its_records(shell, rep
     update(shell.folder, copy_last_release)
     load = on_this_host(9092, EVERY_KIND, report_figure)
     shell.run(f"{UP}\ndocker compose build admin")
-    assert LAST_VERSION in admin(shell, "--version")
-    with load.during(f"tiering with {LAST_VERSION}"):
+    assert PREVIOUS_VERSION in admin(shell, "--version")
+    with load.during(f"tiering with {PREVIOUS_VERSION}"):
         until_tiered(partial(admin, shell))
 
     shell.run(DOWN)

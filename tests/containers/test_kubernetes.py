@@ -5,9 +5,10 @@ import json
 import pytest
 from aquifer_core import __version__
 from fixtures.containers.helm_release import PAGE, helm_release
-from fixtures.containers.images import LAST_VERSION, REPOSITORY, copy_last_release
+from fixtures.containers.images import REPOSITORY, copy_last_release
 from fixtures.containers.load import until, until_tiered
 from fixtures.deployment.manual import block
+from fixtures.deployment.previous_release import PREVIOUS_VERSION
 
 SERVICES = ("storage", "metadata", "manager", "coordinator")
 STATELESS = "--set statelessBroker.enabled=true,statelessBroker.replicas=1"
@@ -17,9 +18,9 @@ UPGRADE = "helm upgrade aquifer deploy/helm -n aquifer --reuse-values --force-co
 def test_an_upgrade_from_the_last_release_keeps_clients_writing(
     node_images, tmp_path, report_figure
 ):
-    if f"{REPOSITORY}/broker:{LAST_VERSION}" not in node_images:
+    if f"{REPOSITORY}/broker:{PREVIOUS_VERSION}" not in node_images:
         pytest.skip(
-            f"the node lacks the images of {LAST_VERSION}; run this target with Docker first"
+            f"the node lacks the images of {PREVIOUS_VERSION}; run this target with Docker first"
         )
     (tmp_path / "last").mkdir()
     copy_last_release(tmp_path / "last")

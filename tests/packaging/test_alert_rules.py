@@ -10,7 +10,6 @@ from fixtures.programs import require_program
 
 RULES = ROOT / "deploy/prometheus/alerts.yml"
 STORAGE = 'aquifer_probe_up_ratio{service_name="aquifer-storage"}'
-METADATA = 'aquifer_probe_up_ratio{service_name="aquifer-metadata"}'
 LIFE = 'aquifer_process_up_ratio{service_name="aquifer-%s"}'
 ERRORS = 'aquifer_rpc_server_duration_seconds_count{aquifer_rpc_code="DATA_LOSS"}'
 TLS = 'aquifer_tls_reads_total{aquifer_outcome="refused"}'
@@ -22,7 +21,7 @@ HEALTHY = {
     "aquifer_cluster_partitions_offline": "0x40",
     "aquifer_cluster_partitions_under_replicated": "0x35 3x5",
     STORAGE: "1x40",
-    METADATA: "1x40",
+    LIFE % "storage": "1x40",
     LIFE % "manager": "1x40",
     ERRORS: "3x40",
     TLS: "1x40",
@@ -44,12 +43,9 @@ HEALTHY = {
 # The only alert that fires at minute 40, and the series that differ from HEALTHY, one sample a minute.
 CASES = [
     (None, {}),
-    (None, {STORAGE: "1x37 stale"}),
+    (None, {LIFE % "storage": "1x37 stale"}),
     ("AquiferSilent", dict.fromkeys(HEALTHY, "1x10 stale")),
-    ("AquiferServiceSilent", {STORAGE: "1x10 stale"}),
     ("AquiferServiceSilent", {LIFE % "manager": "1x10 stale"}),
-    # An upgrade adds the sign of life.
-    (None, {LIFE % "storage": "_x20 1x20"}),
     ("AquiferDependencyDown", {STORAGE: "1x30 0x10"}),
     ("AquiferPartitionsOffline", {"aquifer_cluster_partitions_offline": "0x35 1x5"}),
     ("AquiferTransactionsHanging", {"aquifer_transactions_hanging": "1x40"}),

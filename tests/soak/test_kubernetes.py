@@ -10,10 +10,9 @@ from aquifer_standalone.ports import LOOPBACK
 from fixtures.deployment.control_plane import APPS, CORE
 from fixtures.deployment.helm import CHART, without_init
 from fixtures.deployment.members import ROOT
+from fixtures.deployment.previous_release import PREVIOUS_COMMIT, PREVIOUS_VERSION
 from fixtures.polling import eventually_sync
 
-RELEASE = "3d8b3ad4"
-RELEASE_WITH_STATELESS = "6c16e058"
 BROKERS = {"enabled": True, "minReadySeconds": 0}
 STATELESS = BROKERS | {"stateless": True}
 DEPLOYMENT = f"{APPS}/deployments/aquifer-stateless"
@@ -25,8 +24,8 @@ def succeed(result):
     assert result.returncode == 0, result.stderr
 
 
-def released_chart(commit, folder):
-    archive = subprocess.check_output(["git", "archive", commit, "deploy/helm"], cwd=ROOT)
+def released_chart(folder):
+    archive = subprocess.check_output(["git", "archive", PREVIOUS_COMMIT, "deploy/helm"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
     return folder / "deploy/helm"
 
@@ -64,14 +63,13 @@ def ready_brokers(control_plane):
 
 def test_the_released_chart_upgrades_one_component_at_a_time(control_plane, tmp_path):
     plane = control_plane
-    succeed(plane.helm("install", released_chart(RELEASE, tmp_path), broker=BROKERS))
+    succeed(plane.helm("install", released_chart(tmp_path), broker=BROKERS))
     expected, before = workload_tags(plane), plane.items(f"{CORE}/secrets")
-    assert __version__ not in expected.values()
+    assert set(expected.values()) == {PREVIOUS_VERSION}
     for component in ("metadata", "storage", "manager", "coordinator", "broker", "console"):
         step = f"--set-string={component}.imageTag={__version__}"
         succeed(plane.helm("upgrade", CHART, "--reuse-values", step))
-        if component in expected:
-            expected[component] = __version__
+        expected[component] = __version__
         assert workload_tags(plane) == expected
     after = plane.items(f"{CORE}/secrets")
     for name in ("aquifer-tls", "aquifer-credentials"):
@@ -173,8 +171,7 @@ def pod_ids(plane, prefix):
 @pytest.mark.parametrize("server_side", ["true", "false"])
 def test_upgrades_keep_a_count_set_outside_helm(control_plane, tmp_path, server_side):
     plane, mode = control_plane, f"--server-side={server_side}"
-    released = released_chart(RELEASE_WITH_STATELESS, tmp_path)
-    succeed(plane.helm("install", released, mode, broker=STATELESS))
+    succeed(plane.helm("install", released_chart(tmp_path), mode, broker=STATELESS))
 
     def upgrade(*options, **own):
         result = plane.helm("upgrade", CHART, mode, *options, broker=STATELESS, statelessBroker=own)
@@ -198,8 +195,9 @@ def test_stateless_brokers_of_the_released_chart_move_to_names_without_a_gap(
     control_plane, tmp_path
 ):
     plane = control_plane
+    unnamed = {"namedReplicas": 0}
     succeed(
-        plane.helm("install", released_chart(RELEASE_WITH_STATELESS, tmp_path), broker=STATELESS)
+        plane.helm("install", released_chart(tmp_path), broker=STATELESS, statelessBroker=unnamed)
     )
 
     def is_ready(path, prefix, count):
@@ -211,10 +209,11 @@ def test_stateless_brokers_of_the_released_chart_move_to_names_without_a_gap(
 
     eventually_sync(lambda: is_ready(DEPLOYMENT, "aquifer-stateless-", 3), 180, 0.5)
     old = pod_ids(plane, "aquifer-stateless-")
-    assert "only ready brokers" in upgrade("statelessBroker.replicas=0").stderr
+    with_names = "statelessBroker.namedReplicas=2"
+    assert "only ready brokers" in upgrade(with_names, "statelessBroker.replicas=0").stderr
 
     # The number changes with the chart, and Helm still owns it.
-    succeed(upgrade("broker.replicas=4", "broker.minReadySeconds=1"))
+    succeed(upgrade(with_names, "broker.replicas=4", "broker.minReadySeconds=1"))
     assert replicas(plane) == 4
     eventually_sync(lambda: len(pod_ids(plane, "aquifer-named-")) == 2)
     assert old.items() <= pod_ids(plane, "aquifer-stateless-").items()

@@ -41,7 +41,7 @@ spec:
           args:
             - console
             {{- if $own.tlsSecret }}
-            # As options, because an image of 0.7.0 or earlier would ignore their variables and serve plain HTTP.
+            # As options, because an image of 0.7.0 would ignore their variables and serve plain HTTP.
             - --https-certificate=/etc/aquifer/https/tls.crt
             - --https-key=/etc/aquifer/https/tls.key
             {{- end }}
@@ -52,8 +52,6 @@ spec:
           {{ $probe }}:
             {{- if eq (include "aquifer.consoleHost" $) "0.0.0.0" }}
             httpGet: {path: /healthz, port: {{ $scheme }}, scheme: {{ upper $scheme }}}
-            {{- else if include "aquifer.hasOldImage" $console }}
-            exec: {command: [python, -c, "import urllib.request as web; web.urlopen('http://127.0.0.1:{{ $port }}/healthz')"]}
             {{- else }}
             exec: {command: [aquifer-ready, "127.0.0.1:{{ $port }}"]}
             {{- end }}

@@ -73,7 +73,7 @@ data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 {{- $identities = concat $identities $security.identities }}
 {{- $_ := set $data "identities" (join "\n" $identities | b64enc) }}
-{{- /* Pods of 0.2.0 read `identities` throughout an upgrade, and cannot start with a role that they do not know. */}}
+{{- /* Coordinators call only storage and metadata, so only those services get this list. */}}
 {{- $token := get $data "coordinator.token" | b64dec | trim | default (randAlphaNum 48) }}
 {{- $_ := set $data "coordinator.token" (b64enc $token) }}
 {{- $identities = append $identities (printf "coordinator coordinator sha256:%s" (sha256sum $token)) }}

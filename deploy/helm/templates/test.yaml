@@ -18,7 +18,7 @@ spec:
       {{- include "aquifer.container" $console | nindent 6 }}
       {{- if $writesRecord }}
       command:
-        {{- include "aquifer.init" $console | nindent 8 }}
+        {{- include "aquifer.init" . | nindent 8 }}
         - python
         - -c
         - | {{- .Files.Get "files/round_trip.py" | trim | nindent 10 }}

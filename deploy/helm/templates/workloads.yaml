@@ -7,7 +7,7 @@
 {{- $program := include "aquifer.program" $component }}
 {{- $stateful := eq (include "aquifer.kind" $component) "StatefulSet" }}
 {{- $broker := eq $program "broker" }}
-{{- $readinessPort := and (not (include "aquifer.hasOldImage" $component)) (include "aquifer.readinessPort" $component) }}
+{{- $readinessPort := include "aquifer.readinessPort" $component }}
 {{- $stateless := include "aquifer.isStateless" $component }}
 {{- $replicas := include "aquifer.replicas" $component | fromJson }}
 {{- $external := ternary ($.Values.externalClients | default dict) dict $broker }}
@@ -34,7 +34,6 @@ kind: {{ include "aquifer.kind" $component }}
 metadata: {{- include "aquifer.metadata" $component | nindent 2 }}
   annotations:
     aquifer/replicas: {{ quote $replicas.value }}
-    aquifer/knows-zones: {{ include "aquifer.knowsZones" $component | quote }}
 spec:
   {{- with $replicas.count }}
   replicas: {{ . }}
@@ -107,7 +106,7 @@ spec:
         - name: dns-wait
           {{- include "aquifer.container" $component | nindent 10 }}
           command:
-            {{- include "aquifer.init" $component | nindent 12 }}
+            {{- include "aquifer.init" . | nindent 12 }}
             - sleep
             - {{ quote . }}
         {{- end }}
@@ -121,9 +120,7 @@ spec:
             preStop: {exec: {command: [sleep, {{ quote . }}]}}
           {{- end }}
           ports:
-          {{- with $readinessPort }}
-            - {name: readiness, containerPort: {{ . }}}
-          {{- end }}
+            - {name: readiness, containerPort: {{ $readinessPort }}}
           {{- if not $broker }}
             - {name: grpc, containerPort: {{ include "aquifer.port" $component }}}
           {{- else }}
@@ -135,7 +132,7 @@ spec:
           {{- end }}
           {{- if or (eq $name "stateless") $zones }}
           command:
-            {{- include "aquifer.init" $component | nindent 12 }}
+            {{- include "aquifer.init" . | nindent 12 }}
             - bash
             - -c
             - |
@@ -146,9 +143,7 @@ spec:
           args: {{- $arguments | nindent 12 }}
           {{- end }}
           env:
-            {{- with $readinessPort }}
-            - {name: AQUIFER_READINESS_LISTEN, value: "0.0.0.0:{{ . }}"}
-            {{- end }}
+            - {name: AQUIFER_READINESS_LISTEN, value: "0.0.0.0:{{ $readinessPort }}"}
             {{- if and $broker $stateful }}
             - name: POD_INDEX
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
@@ -157,7 +152,7 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             {{- end }}
-            {{- $needsZone := ternary (or $zones (contains "$(POD_ZONE)" $arguments)) (include "aquifer.knowsZones" $component) $broker }}
+            {{- $needsZone := or (not $broker) $zones (contains "$(POD_ZONE)" $arguments) }}
             {{- if and $needsZone (not $readsNode) }}
             # Kubernetes copies this label from the node since 1.35. Without it the variable is empty.
             - name: POD_ZONE

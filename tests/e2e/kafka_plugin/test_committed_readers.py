@@ -5,6 +5,7 @@ import io
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
+import psycopg
 import pytest
 from aquifer_core.segment import IndexType
 from aquifer_standalone.kafka.installation import NEWEST, VERSIONS
@@ -18,7 +19,6 @@ from fixtures.apache_kafka.replicas import lead, reassign
 from fixtures.clients.kafka_traffic import Record, consume, records_of
 from fixtures.polling import eventually
 from fixtures.stack.scrub import stored_objects
-from history.apache.releases import released_plugin
 
 pytestmark = [pytest.mark.wide, pytest.mark.timeout(900)]
 
@@ -96,19 +96,26 @@ async def test_the_search_for_aborts_skips_segments_across_leaders(version, kafk
         await assert_is_read_cheaply(topic, await write_history(topic, change_leader))
 
 
+def forget_empty_indexes(suite):
+    """Stored by 0.6.0: segments of Kafka 3.9 without a record of which lack a transaction index."""
+    dsn = suite.stack.supervisor.child("metadata").spec.env["AQUIFER_METADATA_DATABASE__DSN"]
+    with psycopg.connect(dsn) as connection:
+        for table in ("remote_log_segment", "remote_log_segment_epoch"):
+            connection.execute(f"UPDATE {table} SET txn_index_empty = false")
+
+
 @pytest.mark.parametrize("version", [VERSIONS[-1], NEWEST])
-async def test_segments_of_an_earlier_jar_are_recorded_after_an_upgrade(
+async def test_empty_indexes_of_stored_segments_are_recorded_after_a_start(
     version, kafka_plugin, tmp_path
 ):
-    earlier = await released_plugin("32c3a132")
-    with own_suite(tmp_path, VERSIONS[-1], earlier) as suite:
+    with own_suite(tmp_path, VERSIONS[-1], kafka_plugin) as suite:
         topic = KafkaTopic(suite, "history", 1)
         await topic.create_on(tiered_configs(), [(1,)])
         committed = await write_history(topic)
-        assert not any(each.txn_index_empty for each in await topic.segments())
 
         async with suite.stopped("kafka-1"):
-            next(tmp_path.rglob(kafka_plugin.name)).write_bytes(kafka_plugin.read_bytes())
+            forget_empty_indexes(suite)
+            assert not any(each.txn_index_empty for each in await topic.segments())
             upgrade(suite, "kafka-1", version)
         await topic.until_led_by(1)
         await assert_is_read_cheaply(topic, committed)

@@ -1,4 +1,4 @@
-"""How the chart's pods are probed, stopped and tested, also on the images of older releases."""
+"""How the chart's pods are probed, stopped and tested."""
 
 import pytest
 from fixtures.deployment.helm import of_kind, pods, render, without_init
@@ -26,14 +26,6 @@ def test_no_probe_starts_python_and_no_command_is_process_one():
     assert all("httpGet" in probe for probe in probes.values())
     commands = [each["command"] for each in containers(manifests) if "command" in each]
     assert {without_init(command)[0] for command in commands} == {"bash", "python", "sleep"}
-
-
-@pytest.mark.parametrize("tag", ["0.2.0", "v0.5.0", "0.5.0-patched"])
-def test_an_older_image_gets_nothing_that_it_lacks(tag):
-    manifests = render(image={"repository": "example.com/aquifer", "tag": tag}, **EVERYTHING)
-    for word in ("dumb-init", "aquifer-ready", "readiness'", "LOGIN_KEY_FILE"):
-        assert word in str(containers(render(**EVERYTHING)))
-        assert word not in str(containers(manifests))
 
 
 def test_generated_secrets_outlive_the_release():

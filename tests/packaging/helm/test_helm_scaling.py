@@ -47,18 +47,6 @@ def test_an_upgrade_starts_what_was_scaled_to_zero(release, tmp_path):
     assert counts(upgraded(scaled(release, 0), tmp_path)) == counts(release)
 
 
-@pytest.mark.parametrize(("owner", "count"), [("helm", 3), ("kubectl", 9)])
-def test_after_an_earlier_chart_the_owner_of_the_field_decides(release, tmp_path, owner, count):
-    older = scaled(release, 9)
-    metadata = older[DEPLOYMENT]["metadata"]
-    del metadata["annotations"]
-    metadata["managedFields"] = [
-        {"manager": "helm", "fieldsV1": {"f:spec": {"f:template": {}}}},
-        {"manager": owner, "fieldsV1": {"f:spec": {"f:replicas": {}}}},
-    ]
-    assert counts(upgraded(older, tmp_path))["stateless"] == count
-
-
 def test_null_leaves_the_count_out_unless_that_would_reset_it(release, tmp_path):
     fresh = render(**values(replicas=None), storage={"replicas": None})
     assert counts(fresh) == counts(release) | {"stateless": None, "storage": None}

@@ -1,4 +1,4 @@
-"""Upgrades of a release that the chart of 0.2.0 installed, which knew no coordinator."""
+"""Upgrades of an installed release."""
 
 import base64
 import copy
@@ -17,7 +17,10 @@ CREDENTIALS = ("Secret", "aquifer-credentials")
 
 @pytest.fixture(scope="module")
 def reused(tmp_path_factory):
-    """The chart as `--reuse-values` renders it: with the defaults of the installed version."""
+    """The chart as `--reuse-values` renders it: with the defaults of the first installation.
+
+    Stored by 0.2.0: values without these keys.
+    """
     chart = shutil.copytree(CHART, tmp_path_factory.mktemp("reused") / "chart")
     values = yaml.safe_load((chart / "values.yaml").read_text())
     del (
@@ -40,14 +43,11 @@ def reused(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def release(reused):
-    manifests = render(chart=reused, broker=BROKERS)
-    data = manifests[CREDENTIALS]["data"]
-    del data["coordinator.token"], data["identities-with-coordinator"]
-    return manifests
+    return render(chart=reused, broker=BROKERS)
 
 
 def test_reused_values_start_no_coordinator(release):
-    """Its image may be missing, and the other images may not know its role yet."""
+    """Its image may be missing from the user's registry."""
     assert "aquifer-coordinator" not in of_kind(release, "Deployment")
     assert {pod.credentials["identities"] for pod in pods(release)} == {"identities"}
 
@@ -61,12 +61,12 @@ def test_what_is_enabled_on_reused_values_has_the_defaults(reused):
     assert [of_kind(upgraded, each) for each in kinds] == [of_kind(fresh, each) for each in kinds]
 
 
-def test_generated_secrets_are_kept_and_gain_a_token_that_old_pods_never_see(release, tmp_path):
+def test_generated_secrets_are_kept(release, tmp_path):
     with installed(release, tmp_path) as options:
         upgraded = render("aquifer", *options, broker=BROKERS)
     assert upgraded["Secret", "aquifer-tls"] == release["Secret", "aquifer-tls"]
     before, after = (secret_data(each, "aquifer-credentials") for each in (release, upgraded))
-    assert before.items() < after.items()
+    assert before == after
     assert "coordinator" not in after["identities"]
     assert of_kind(upgraded, "StatefulSet") == of_kind(release, "StatefulSet")
 

@@ -5,7 +5,6 @@ import subprocess
 
 import pytest
 from fixtures.deployment.helm import DOMAIN, config_of, helm, of_kind, pods, pods_of, render
-from fixtures.deployment.kubernetes_api import installed
 
 ZONE = "topology.kubernetes.io/zone"
 BROKERS = {"enabled": True}
@@ -65,22 +64,6 @@ def test_apache_kafka_gets_storage_that_knows_its_zone_without_a_label_or_a_role
         assert pod.spec["nodeSelector"] == {ZONE: zone}
         assert pod.variables(manifests)["AQUIFER_STORAGE_ZONE"] == zone
     assert not any(kind == "ClusterRole" for kind, _ in manifests)
-
-
-def test_images_held_by_an_upgrade_get_no_zone_variable_and_keep_wal_files_in_the_zone(tmp_path):
-    values = {"broker": BROKERS, "zones": ZONES | {"source": "pod"}}
-    older = render(**values, image={"repository": "x", "tag": "v0.6.0"})
-    with installed(older, tmp_path) as options:
-        mixed = render("aquifer", *options, **values, metadata={"imageTag": "next"})
-    names = {variable["name"] for pod in pods(mixed) for variable in pod.container["env"]}
-    assert {name for name in names if name.endswith("_ZONE")} == {
-        "POD_ZONE",
-        "AQUIFER_METADATA_ZONE",
-    }
-    pod = pods_of(mixed, "broker")[0]
-    pod.zone = "eu-1a"
-    [endpoint] = config_of(mixed, pod, tmp_path).values["diskless.storage.endpoints"]
-    assert endpoint == f"aquifer-storage-eu-1a.{DOMAIN}:7100"
 
 
 def test_the_replicas_of_a_zone_are_configured_like_the_others_and_have_their_own_budget(zoned):

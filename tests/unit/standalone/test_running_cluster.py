@@ -27,7 +27,6 @@ async def running(tmp_path):
         )
 
 
-@pytest.mark.parametrize("state", [{"options": OPTIONS}, {}], ids=["this release", "older"])
 @pytest.mark.parametrize(
     ("change", "named"),
     [
@@ -40,10 +39,8 @@ async def running(tmp_path):
         ({"console": False}, "--no-console"),
     ],
 )
-async def test_up_does_not_ignore_options_of_a_running_cluster(
-    tmp_path, running, state, change, named
-):
-    running(**state)
+async def test_up_does_not_ignore_options_of_a_running_cluster(tmp_path, running, change, named):
+    running(options=OPTIONS)
     for same in (Options(), Options(brokers=1, otlp="")):
         assert up(tmp_path, Backends(), same) == 0
     with pytest.raises(PreconditionError, match=f"then `aquifer-standalone up {named} --data "):
@@ -56,11 +53,11 @@ async def test_up_names_the_options_that_undo_others(tmp_path, running):
         up(tmp_path, Backends(), Options(stateless=False, console=True, otlp=""))
 
 
-async def test_broker_commands_need_a_cluster_of_this_release(tmp_path, running):
+async def test_broker_commands_need_a_cluster_that_takes_requests(tmp_path, running):
     with pytest.raises(PreconditionError, match="nothing is running"):
         add_broker(tmp_path)
     running()
-    with pytest.raises(PreconditionError, match="older release"):
+    with pytest.raises(PreconditionError, match="takes no requests"):
         stop_broker(tmp_path, 1)
 
 

@@ -52,8 +52,9 @@ Brokers with disks have such names, and addresses given in `config` are the oper
 {{- end }}
 
 {{/*
-The component's values as JSON. `helm upgrade --reuse-values` does not read the new values.yaml, so the
-defaults that an earlier chart lacks are repeated here.
+The component's values as JSON. `helm upgrade --reuse-values` never reads a new values.yaml, and carries the
+values of the first installation through every upgrade.
+Stored by 0.2.0: values without the defaults that were added since, which are therefore repeated here.
 */}}
 {{- define "aquifer.values" -}}
 {{- $values := (first .).Values -}}

@@ -26,12 +26,6 @@ scaled to zero, and the managers, whose count is in the brokers' settings.
 {{- /* Removing the field would reset it to 1, so it stays out only if it never was there. */ -}}
 {{- $keeps = and $running (not $keeps) -}}
 {{- if $keeps }}{{ $value = "installed" }}{{ end -}}
-{{- else if not $recorded -}}
-{{- /* Charts before 0.4.0 recorded nothing. Helm owns the field until something else changes it. */ -}}
-{{- $keeps = true -}}
-{{- range dig "metadata" "managedFields" list $installed -}}
-{{- if and (lower .manager | hasPrefix "helm") (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") }}{{ $keeps = false }}{{ end -}}
-{{- end -}}
 {{- end -}}
 {{- if and $keeps $running (ne (last .) "manager") }}{{ $wanted = $running }}{{ end -}}
 {{ dict "count" $wanted "value" $value | toJson }}
@@ -44,13 +38,13 @@ A newer chart's appVersion would otherwise upgrade them all, against the order i
 {{- define "aquifer.imageTag" -}}
 {{- $root := first . -}}
 {{- $tag := (include "aquifer.values" . | fromJson).imageTag | default $root.Values.image.tag -}}
-{{ $tag | default (include "aquifer.heldImage" . | fromJson).tag | default $root.Chart.AppVersion }}
+{{ $tag | default (include "aquifer.heldTag" .) | default $root.Chart.AppVersion }}
 {{- end }}
 
-{{/* While any component has an `imageTag`: the `tag` that this one runs, whether its pods have a `readinessPort`, and whether it `knowsZones`, as JSON. */}}
-{{- define "aquifer.heldImage" -}}
+{{/* While any component has an `imageTag`, the tag that this one runs. */}}
+{{- define "aquifer.heldTag" -}}
 {{- $root := first . -}}
-{{- $held := dict -}}
+{{- $held := "" -}}
 {{- $isStepwise := false -}}
 {{- range list "storage" "metadata" "manager" "coordinator" "broker" "statelessBroker" "console" -}}
 {{- if (get $root.Values . | default dict).imageTag }}{{ $isStepwise = true }}{{ end -}}
@@ -64,35 +58,12 @@ A newer chart's appVersion would otherwise upgrade them all, against the order i
 {{- $installed := include "aquifer.installed" (list $root .) | fromJson -}}
 {{- range dig "spec" "template" "spec" "containers" list $installed -}}
 {{- if and (eq .name $program) (not $held) -}}
-{{- $held = dict "tag" (regexFind `:[^/]+$` .image | trimPrefix ":") "readinessPort" (hasKey (.readinessProbe | default dict) "httpGet") -}}
-{{- $_ := set $held "knowsZones" (dig "metadata" "annotations" "aquifer/knows-zones" "" $installed) -}}
+{{- $held = regexFind `:[^/]+$` .image | trimPrefix ":" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
-{{ toJson $held }}
-{{- end }}
-
-{{/*
-Not empty if the component's image is older than 0.6.0. Such an image has no init and no readiness port, and refuses newer variables.
-A tag that is not a version counts as old while an upgrade holds it on pods without that port.
-*/}}
-{{- define "aquifer.hasOldImage" -}}
-{{- $tag := include "aquifer.imageTag" . -}}
-{{- $held := include "aquifer.heldImage" . | fromJson -}}
-{{- if regexMatch `^v?0\.[1-5]\.\d+\b` $tag }}true
-{{- else if and (eq $tag ($held.tag | default "")) (not $held.readinessPort) }}true{{ end -}}
-{{- end }}
-
-{{/*
-Not empty if the component's image chooses replicas by zone. Release 0.6.0 or earlier does not, and refuses the variable ZONE.
-For a tag that an upgrade holds, the workload's annotation has the answer.
-*/}}
-{{- define "aquifer.knowsZones" -}}
-{{- $tag := include "aquifer.imageTag" . -}}
-{{- $held := include "aquifer.heldImage" . | fromJson -}}
-{{- if eq $tag ($held.tag | default "") }}{{ $held.knowsZones }}
-{{- else if not (regexMatch `^v?0\.[1-6]\.\d+\b` $tag) }}true{{ end -}}
+{{ $held }}
 {{- end }}
 
 {{/* A quantity in bytes: the API server returns 1024Mi as 1Gi. */}}

@@ -29,10 +29,8 @@ securityContext:
 
 {{/* The first words of a `command`, which replaces the image's entry point and so its init. */}}
 {{- define "aquifer.init" -}}
-{{- if not (include "aquifer.hasOldImage" .) -}}
 - dumb-init
 - --single-child
-{{- end -}}
 {{- end }}
 
 {{/* The chart's settings, overridden by the component's `env`. Takes (list $ SETTINGS COMPONENT). */}}
@@ -71,7 +69,6 @@ securityContext:
 
 {{/* Liveness checks only the port: a restart does not help while the store or the database is down. */}}
 {{- define "aquifer.probes" -}}
-{{- $tls := (first .).Values.tls -}}
 {{- $port := eq (include "aquifer.program" .) "broker" | ternary "kafka" "grpc" -}}
 startupProbe:
   tcpSocket: {port: {{ $port }}}
@@ -88,21 +85,5 @@ readinessProbe:
   # Before 1.34, a StatefulSet with parallel pods ignores minReadySeconds.
   initialDelaySeconds: {{ (include "aquifer.values" . | fromJson).minReadySeconds | int }}
   {{- end }}
-  {{- if not (include "aquifer.hasOldImage" .) }}
   httpGet: {path: /healthz, port: readiness}
-  {{- else if (first .).Values.security.enabled }}
-  # The kubelet's gRPC probe does not support TLS.
-  exec:
-    command:
-      - python
-      - -m
-      - aquifer_rpc.health_check
-      - 127.0.0.1:{{ include "aquifer.port" . }}
-      - --ca=/etc/aquifer/tls/ca.crt
-      - --certificate=/etc/aquifer/tls/tls.crt
-      - --key=/etc/aquifer/tls/tls.key
-      - {{ printf "--server-name=%s" $tls.serverName | quote }}
-  {{- else }}
-  grpc: {port: {{ include "aquifer.port" . }}}
-  {{- end }}
 {{- end }}

@@ -28,9 +28,7 @@ tls.server.name: {{ .Values.tls.serverName | quote }}
 {{- $root := first . -}}
 GRPC__LISTEN: 0.0.0.0:{{ include "aquifer.port" . }}
 LOG__FORMAT: json
-{{- if include "aquifer.knowsZones" . }}
 ZONE: {{ include "aquifer.zoneOf" . | default "$(POD_ZONE)" | quote }}
-{{- end }}
 {{- with $root.Values.otlpEndpoint }}
 TELEMETRY__OTLP_ENDPOINT: {{ quote . }}
 {{- end }}
@@ -42,7 +40,7 @@ GRPC__TLS__KEY_FILE: /etc/aquifer/tls/tls.key
 {{- if $root.Values.tls.clientAuth }}
 GRPC__TLS__CLIENT_CA_FILE: /etc/aquifer/tls/ca.crt
 {{- end }}
-{{- if and (eq (include "aquifer.program" .) "storage") (not (include "aquifer.hasOldImage" .)) }}
+{{- if eq (include "aquifer.program" .) "storage" }}
 ENCRYPTION__LOGIN_KEY_FILE: /etc/aquifer/login/login.key
 {{- end }}
 {{ include (printf "aquifer.settings.%s" (include "aquifer.program" .)) $root }}
@@ -281,14 +279,8 @@ This and the following take (list $ COMPONENT), which is `broker`, `stateless` o
 {{- $_ := set $properties "broker.rack" "$(POD_ZONE)" -}}
 {{- else -}}
 {{- $_ := set $properties "aquifer.shutdown.isr.wait.ms" 480000 -}}
-{{- /* CoreDNS and a client's JVM each cache for 30 s. Images that do not know zones lack this key too. */ -}}
-{{- if include "aquifer.knowsZones" . }}{{ $_ := set $properties "aquifer.advertised.dns.cache.ms" 60000 }}{{ end -}}
-{{- end -}}
-{{- /* An older broker, or one beside older storage, keeps WAL files in its zone only if it is given that zone's Service. */ -}}
-{{- $storage := list (first .) "storage" -}}
-{{- if and (include "aquifer.zones" (first .)) (not (and (include "aquifer.knowsZones" .) (include "aquifer.knowsZones" $storage))) -}}
-{{- $name := include "aquifer.name" $storage -}}
-{{- $_ := set $properties "diskless.storage.endpoints" (print $name "-$(POD_ZONE)" (include "aquifer.address" $storage | trimPrefix $name)) -}}
+{{- /* CoreDNS and a client's JVM each cache for 30 s. */ -}}
+{{- $_ := set $properties "aquifer.advertised.dns.cache.ms" 60000 -}}
 {{- end -}}
 {{- if ((first .).Values.readReplica).of -}}
 {{- $properties = merge (include "aquifer.replicaProperties" (first .) | fromYaml) $properties -}}

@@ -85,7 +85,7 @@ def _recorded(data_dir: Path) -> Backends | None:
         values = json.loads(file.read_bytes())
         return Backends(store=Store(values["store"]), database=Database(values["database"]))
     except FileNotFoundError:
-        # Release 0.1.0 had only the embedded backends and wrote no record.
+        # Stored by 0.1.0: a folder without this record, which has the embedded backends.
         used = (data_dir / "s3").is_dir() and (data_dir / "postgres").is_dir()
         return Backends() if used else None
     except (ValueError, KeyError, TypeError) as error:

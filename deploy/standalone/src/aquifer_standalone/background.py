@@ -146,12 +146,7 @@ def _words(options: dict[str, Any]) -> list[str]:
 
 
 def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any]) -> None:
-    # Releases before 0.3.0 record no options.
-    servers = state.get("bootstrap_servers", "")
-    running = state.get("options") or {
-        "--brokers": servers.count(":"),
-        "--secure": "credentials" in state,
-    }
+    running = state["options"]
     running["--otlp"] = running.get("--otlp") or ""
     other = {name: value for name, value in given.items() if running.get(name) != value}
     if not other:

@@ -66,7 +66,7 @@ def send_request(data_dir: Path, request: Message) -> Message:
                 connection.connect(_SOCKET)
         except (FileNotFoundError, ConnectionRefusedError):
             raise PreconditionError(
-                f"the cluster on {data_dir} was started by an older release; {restart_advice(data_dir)}"
+                f"the cluster on {data_dir} takes no requests, as while it stops; {restart_advice(data_dir)}"
             ) from None
         connection.sendall(json.dumps(request).encode() + b"\n")
         line = b""

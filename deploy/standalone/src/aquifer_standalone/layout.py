@@ -125,7 +125,10 @@ def _checked(value: object, kind: type) -> object:
 
 
 def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
-    """The attributes of `Layout` that the files of a demo or of a release before 0.4.0 show."""
+    """The attributes of `Layout` that a folder's other files show. A demo records none.
+
+    Stored by 0.3.0: a folder that records only some of them.
+    """
     logs, layout = data_dir / "logs", Layout(**recorded)
     # A start that fails early leaves properties too.
     if not recorded and not any((*data_dir.glob("broker-*/"), *logs.glob("broker-*.log"))):
@@ -134,7 +137,7 @@ def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
     derived: dict[str, Any] = {"brokers": max(brokers, default=0)}
     if coordinators := _numbered(logs, "coordinator", "log"):
         derived["coordinators"] = max(coordinators)
-    # Releases without the file had no console, and at first no coordinator.
+    # Stored by 0.2.0: a folder without the file, whose lack of a console or a coordinator was no choice.
     if recorded and (logs / "metadata.log").exists():
         derived["console"] = (logs / "console.log").exists()
         if brokers and not (logs / "coordinator.log").exists():

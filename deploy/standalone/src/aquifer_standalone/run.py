@@ -113,7 +113,7 @@ class BrokerRequests:
                 await self._switch(number, on=action == "start")
             case _:
                 raise InvalidRequestError(
-                    f"the cluster is of another release; {restart_advice(stack.settings.data_dir)}"
+                    f"the cluster does not know this request; {restart_advice(stack.settings.data_dir)}"
                 )
         layout = replace(
             self._layout,
