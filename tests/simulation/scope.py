@@ -33,7 +33,7 @@ LEFT_OUT = {
     "Each simulated cluster has one store, which is its own and has no S3 protocol to check.": "store adopt, store share, store check",
     "It only writes local files, and the simulation has no TLS.": "secure",
     "It only dismisses a finding.": "services forget",
-    "They only name `trash restore` and `keys rewrap`.": "topics restore, segments rewrap",
+    "It only names `trash restore`.": "topics restore",
     "The consumers of the simulated read replicas have no group.": "groups copy",
     "Its only change, --release, gives up a topic that no database knows. No event leaves one.": "wal",
     "A simulated command makes the same change in the metadata service.": """

@@ -8,7 +8,6 @@ import uuid
 import confluent_kafka
 import psycopg
 import pytest
-from aquifer_admin.costs import sources
 from aquifer_admin.costs.extents import Extent, read_extents
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from fixtures.clients.kafka_clients import in_thread, produce
@@ -180,11 +179,3 @@ async def test_segments_of_apache_kafka_are_totalled_across_pages(metadata_serve
         assert {each.bucket for each in large.partitions} == {Extent(10, 30, 300)}
         assert [tuple(each.growth) for each in small.partitions] == [(77, 10, 200), (0, 10, 200)]
         assert (await read_extents(session, "small")).topics == [small]
-
-        snapshot = await session.metadata.snapshot()
-        for_older_service = await sources._add_up_listings(session.metadata, snapshot, "small")
-        usage = await sources.read_remote_usage(session, snapshot, "small")
-        for each in usage:
-            # An older service rewrites nothing, so nothing is pending.
-            each.unmerged_segments = each.uncompacted_bytes = 0
-        assert for_older_service == usage

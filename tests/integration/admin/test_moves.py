@@ -133,7 +133,7 @@ async def shared_configs(stub):
 async def test_a_blocked_drain_ends_with_its_cause_and_can_be_cancelled(service, monkeypatch):
     admin, stub, leases = service
     started = await admin.json("brokers", "drain", "2", "--apply", "--no-wait", "--throttle=1MiB")
-    assert "older release" in started["warnings"][0]
+    assert started["warnings"] == []
     stop = pb.UnregisterBrokerRequest(broker_id=3, broker_epoch=leases[3].broker_epoch)
     await call_unary(stub.UnregisterBroker, stop)
 
@@ -159,7 +159,7 @@ async def test_a_blocked_drain_ends_with_its_cause_and_can_be_cancelled(service,
 async def test_requests_that_cannot_be_met_are_refused(service):
     admin, _, _ = service
     lower = ("rebalance", "--topic=t", "--replication-factor=1", "--apply")
-    assert "too old to report" in await refusal(admin, *lower)
+    assert "which they have not reported" in await refusal(admin, *lower)
     assert "the brokers are [1, 2, 3]" in await refusal(admin, "brokers", "drain", "9")
     assert "does not exist" in await refusal(admin, "rebalance", "--topic=nope")
     for wrong in ("--replication-factor=2", "--throttle=0", "--throttle=fast"):

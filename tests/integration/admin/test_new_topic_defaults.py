@@ -2,7 +2,6 @@
 
 import re
 
-import psycopg
 import pytest
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.ids import KafkaUuid
@@ -10,7 +9,6 @@ from aquifer_metadata.app import running_server
 from fixtures.broker.node_cluster import NodeCluster
 from fixtures.clients.kafka_clients import in_thread, produce
 from fixtures.metadata.metadata_service import metadata_settings
-from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 
 pytestmark = pytest.mark.wide
@@ -34,7 +32,7 @@ async def test_a_low_override_costs_kafka_clients_no_replica(tmp_path, metadata_
     assert (answer.topics[0].num_partitions, answer.topics[0].replication_factor) == (3, 2)
 
 
-async def test_the_highest_defaults_apply_through_every_door(node_cluster, metadata_dsn):
+async def test_the_highest_defaults_apply_through_every_door(node_cluster):
     cluster, admin = node_cluster, AdminCommand(metadata=node_cluster.metadata_address)
     await cluster.start(4, num_partitions="2", default_replication_factor="3")
 
@@ -56,11 +54,3 @@ async def test_the_highest_defaults_apply_through_every_door(node_cluster, metad
     assert [(t["partition_count"], t["replication_factor"]) for t in listed] == [(2, 3)] * 4
     assert await by_command("own", "--replication-factor=1") == (2, 1)
     assert await by_command("back", f"--topic-id={KafkaUuid.random()}", "--validate-only") == (1, 3)
-
-    # Brokers of earlier releases register neither value.
-    async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
-        await connection.execute("UPDATE broker SET topic_defaults = '{}'")
-    await eventually(lambda: all(4 in each.view.brokers for each in cluster.nodes.values()))
-    assert await by_command("asked") == (2, 3)
-    cluster.nodes = dict(reversed(cluster.nodes.items()))
-    assert await by_kafka("on-broker-4") == (2, 3)

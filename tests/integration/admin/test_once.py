@@ -1,27 +1,17 @@
 """Non-idempotent requests are not retried, even if the response is lost."""
 
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
 import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as manager_grpc
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import cluster_metadata_service_pb2_grpc as cluster_grpc
 from aquifer_core.errors import ErrorReason, UnavailableError
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.server.lifecycle import GrpcServer
-from aquifer_rpc.settings import GrpcServerSettings
-from fixtures.stack.admin_command import AdminCommand
-
-if TYPE_CHECKING:
-    _Cluster = _Manager = object
-else:
-    _Cluster = cluster_grpc.ClusterMetadataServiceServicer
-    _Manager = manager_grpc.RemoteLogManagerServiceServicer
+from fixtures.stack.scripted_services import serving
 
 
-class Forgetful(_Cluster, _Manager):
+class Forgetful:
     """Applies the request and loses the response."""
 
     def __init__(self) -> None:
@@ -71,12 +61,8 @@ async def test_request_with_lost_response_is_not_retried(
     arguments: tuple[str, ...], method: str
 ) -> None:
     service = Forgetful()
-    server = GrpcServer(GrpcServerSettings(drain_grace_s=0), name="forgetful")
-    server.add(cluster_grpc.add_ClusterMetadataServiceServicer_to_server, cast(Any, service))
-    server.add(manager_grpc.add_RemoteLogManagerServiceServicer_to_server, cast(Any, service))
-    async with server:
-        address = f"127.0.0.1:{server.port}"
-        outcome = await AdminCommand(metadata=address, manager=address).run(*arguments)
+    async with serving(service) as admin:
+        outcome = await admin.run(*arguments)
     assert outcome.code == 1
     assert "the answer is lost" in outcome.err
     assert service.asked == [method]

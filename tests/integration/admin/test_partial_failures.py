@@ -1,20 +1,15 @@
 """A failure in one partition or segment does not hide the results of the others."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
 import pytest
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as manager_grpc
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import cluster_metadata_service_pb2_grpc as cluster_grpc
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2_grpc as metadata_grpc
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer.storage.v1 import remote_storage_service_pb2_grpc as storage_grpc
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -24,10 +19,8 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.server.lifecycle import GrpcServer
-from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.closed_port import CLOSED_ADDRESS
-from fixtures.stack.admin_command import AdminCommand
+from fixtures.stack.scripted_services import serving
 
 FINISHED = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 DELETING = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED
@@ -36,16 +29,8 @@ IDS = [str(KafkaUuid.random()) for _ in range(3)]
 CLOSED_PORT = int(CLOSED_ADDRESS.split(":")[1])
 """Of the segment of each partition."""
 
-if TYPE_CHECKING:
-    _Cluster = _Manager = _Metadata = _Storage = object
-else:
-    _Cluster = cluster_grpc.ClusterMetadataServiceServicer
-    _Manager = manager_grpc.RemoteLogManagerServiceServicer
-    _Metadata = metadata_grpc.RemoteLogMetadataServiceServicer
-    _Storage = storage_grpc.RemoteStorageServiceServicer
 
-
-class Troubled(_Cluster, _Manager, _Metadata, _Storage):
+class Troubled:
     """A topic of three partitions, each with one segment; the second one fails as told."""
 
     def __init__(self, failure: AquiferError, state_now: Any = FINISHED) -> None:
@@ -128,21 +113,6 @@ def _segment(where: Any) -> segment_pb2.RemoteLogSegmentMetadata:
         state=FINISHED,
         segment_leader_epochs={0: 0},
     )
-
-
-@asynccontextmanager
-async def serving(service: Troubled) -> AsyncIterator[AdminCommand]:
-    server = GrpcServer(GrpcServerSettings(drain_grace_s=0), name="troubled")
-    for add in (
-        cluster_grpc.add_ClusterMetadataServiceServicer_to_server,
-        manager_grpc.add_RemoteLogManagerServiceServicer_to_server,
-        metadata_grpc.add_RemoteLogMetadataServiceServicer_to_server,
-        storage_grpc.add_RemoteStorageServiceServicer_to_server,
-    ):
-        server.add(cast(Any, add), cast(Any, service))
-    async with server:
-        address = f"127.0.0.1:{server.port}"
-        yield AdminCommand(metadata=address, manager=address, storage=address)
 
 
 async def test_repairs_are_reported_when_another_partition_fails() -> None:
@@ -235,14 +205,6 @@ async def test_a_segment_that_the_store_has_lost_is_a_failure(command: str) -> N
         outcome = await admin.run(*WHOLE_TOPIC[command], "--json")
     document = outcome.document
     assert (outcome.code, document["ok"], document["deleted"]) == (1, False, [])
-
-
-async def test_rewrapping_one_topic_is_refused_with_the_command_that_retires_a_key() -> None:
-    service = Troubled(InternalError("never met"))
-    async with serving(service) as admin:
-        outcome = await admin.run("segments", "rewrap", "orders")
-    assert (outcome.code, service.asked) == (1, set())
-    assert "aquifer keys rewrap KEY" in outcome.err
 
 
 async def test_status_without_manager_shows_unknown_not_zero() -> None:

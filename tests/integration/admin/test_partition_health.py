@@ -46,19 +46,15 @@ async def test_status_and_metrics_report_the_partitions_of_a_stopped_broker(
     }
 
 
-async def test_status_counts_a_recovering_leader_unless_its_release_has_no_recovery(admin_suite):
+async def test_status_counts_a_recovering_leader(admin_suite):
     async with connect(admin_suite.admin.metadata) as channel:
         stub = ClusterMetadataServiceStub(channel)
-        for broker_id, features in {7: [LEADER_RECOVERY_FEATURE], 8: []}.items():
-            lease = await register(stub, broker_id, endpoints=[], features=features)
-            await create(
-                stub, f"on-{broker_id}", assignments=[pb.ReplicaAssignment(replicas=[broker_id])]
-            )
-            await call_unary(
-                stub.UnregisterBroker,
-                pb.UnregisterBrokerRequest(broker_id=broker_id, broker_epoch=lease.broker_epoch),
-            )
-            await register(stub, broker_id, endpoints=[], features=features)
+        features = [LEADER_RECOVERY_FEATURE]
+        lease = await register(stub, 7, endpoints=[], features=features)
+        await create(stub, "on-7", assignments=[pb.ReplicaAssignment(replicas=[7])])
+        stop = pb.UnregisterBrokerRequest(broker_id=7, broker_epoch=lease.broker_epoch)
+        await call_unary(stub.UnregisterBroker, stop)
+        await register(stub, 7, endpoints=[], features=features)
 
     status = (await admin_suite.admin.run("status", "--json")).document
     rows = status["unhealthy_partitions"]

@@ -260,12 +260,6 @@ async def test_invalid_topic_id_is_rejected(admin: AdminCommand) -> None:
     assert (await admin.json("topics", "list"))["topics"] == []
 
 
-async def test_unknown_defaults_are_reported(admin: AdminCommand) -> None:
-    """These brokers register none, and cannot be reached."""
-    [notice] = (await admin.json("topics", "create", "orders"))["notices"]
-    assert "the brokers could not be asked" in notice
-
-
 async def test_a_tiered_topic_that_frees_no_disk_says_so(
     admin: AdminCommand, cluster_stub: Any
 ) -> None:

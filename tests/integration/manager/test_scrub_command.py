@@ -24,7 +24,7 @@ async def test_a_missing_segment_is_reported_and_healed_on_demand(admin_suite: A
     admin = admin_suite.admin
     rows = await tiered(admin_suite, 2)
     clean = await admin.json("scrub", "orders")
-    # The simulated broker is written against an earlier release's service.
+    # The simulated broker does not list the offsets that it leads.
     assert [each["code"] for each in clean.pop("audit")] == ["check_skipped"]
     assert clean == {
         "accepted_gaps": [],

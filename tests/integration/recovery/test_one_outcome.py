@@ -120,7 +120,7 @@ async def test_no_manifest_has_the_offsets_of_a_commit_whose_marker_is_not_mirro
 
     async def exports():
         async with cluster.session() as session:
-            return (await session.metadata.recovery_state()).manifest_sequence
+            return (await session.metadata.describe_recovery()).manifest_sequence
 
     async def has_tried():
         return await exports() >= before + 2

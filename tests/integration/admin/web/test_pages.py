@@ -48,7 +48,7 @@ async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster
             "/topics/events", "not yet tiered", "diskless.mode coordinator set on the topic"
         )
         assert "still local" not in events.text
-        why = await AdminCommand(**coordinated_cluster.endpoints).run("why", "events")
+        why = await AdminCommand(**coordinated_cluster.endpoints).run("why", "events", "--json")
         assert ("not_yet_tiered" in why.out, "still_local" in why.out) == (True, False)
         orders = await visitor.until(
             "/topics/orders",

@@ -29,7 +29,7 @@ def findings(
     shields=None,
     **options,
 ):
-    """Two equal brokers and one topic. An empty version is that of a released jar."""
+    """Two equal brokers and one topic."""
     partitions = (PartitionInfo(partition=0, replicas=replicas, isr=replicas, leader=replicas[0]),)
     info = TopicInfo(
         topic_id=KafkaUuid.random(), name="orders", partitions=partitions, configs=configs
@@ -63,19 +63,16 @@ def test_a_tested_release_behind_the_shield_has_no_finding(version, configs):
 
 
 @pytest.mark.parametrize("series", [series for series in LEVELS if series != "3.9"])
-def test_default_settings_warn_only_of_a_released_jar(series):
+def test_default_settings_need_no_shield_of_the_metadata_manager(series):
     assert findings(TIERED, series=series, manager="other") == []
-    [finding] = findings(TIERED, series=series)
-    assert named([finding]) == {SNAPSHOT: False}
-    assert finding.remedy.startswith("upgrade the plugin's jar")
 
 
-def test_a_released_jar_with_a_size_limit_fails_with_release_danger_and_remedy():
-    finding, _ = findings(SIZED, series="4.0")
+def test_a_size_limit_without_the_shield_fails_with_release_danger_and_remedy():
+    [finding] = findings(SIZED, series="4.0", manager="other")
     assert finding.is_error
     assert finding.cause.startswith("brokers 1, 2 run Kafka 4.0 (patch release unknown), which has")
     assert "delete records within retention.bytes; this concerns topic orders" in finding.cause
-    assert finding.remedy.startswith("upgrade the plugin's jar")
+    assert finding.remedy.startswith("use Aquifer's metadata manager")
 
 
 def test_kafkas_metadata_manager_has_no_shield_whatever_was_reported_earlier():
@@ -85,7 +82,7 @@ def test_kafkas_metadata_manager_has_no_shield_whatever_was_reported_earlier():
 
 
 def test_an_unknown_release_is_called_so():
-    finding, _ = findings(SIZED)
+    [finding] = findings(SIZED, manager="other")
     assert "run an unknown release of Kafka, which may have the fault KAFKA-20732" in finding.cause
     assert not finding.is_error
 
@@ -93,9 +90,9 @@ def test_an_unknown_release_is_called_so():
 @pytest.mark.parametrize(
     ("configs", "version", "series", "expected"),
     [
-        (SIZED, "", "4.3", ["KAFKA-20732", SNAPSHOT]),
-        (SIZED, "", "4.4", ["outdated-copied-offset", SNAPSHOT]),
-        (SIZED, "", "later", ["outdated-copied-offset", SNAPSHOT]),
+        (SIZED, "", "4.3", ["KAFKA-20732"]),
+        (SIZED, "", "4.4", ["outdated-copied-offset"]),
+        (SIZED, "", "later", ["outdated-copied-offset"]),
         ({"retention.bytes": "1"}, "", "4.0", []),
         (DISABLED, "", "4.4", ["tiering-enabled-again"]),
         (TIERED | {"unclean.leader.election.enable": "true"}, "4.4.0", "4.4", ["unclean-election"]),
@@ -112,7 +109,8 @@ def test_an_unknown_release_is_called_so():
     ],
 )
 def test_a_warning_needs_its_release_and_its_condition(configs, version, series, expected):
-    found = findings(configs, version, series, shields=WORKING if version else None)
+    manager = OUR_METADATA_MANAGER if version else "other"
+    found = findings(configs, version, series, manager, shields=WORKING)
     assert named(found) == dict.fromkeys(expected, False)
 
 
@@ -122,7 +120,7 @@ def test_the_check_also_names_what_an_unknown_patch_release_may_have():
 
 
 def test_only_brokers_with_a_replica_are_named():
-    finding, _ = findings(SIZED, series="4.0", replicas=(2,))
+    [finding] = findings(SIZED, series="4.0", manager="other", replicas=(2,))
     assert finding.cause.startswith("broker 2 runs ")
 
 
@@ -133,18 +131,11 @@ def test_a_shield_that_lacks_something_fails_the_status_and_names_it():
     assert "does not work in this Kafka (NoSuchMethodException: buildProducer" in finding.remedy
 
 
-def test_on_a_later_release_only_a_tested_shield_counts():
+def test_a_tested_shield_counts_on_a_later_release():
     assert findings(SIZED, "4.5.0", "later", shields=WORKING) == []
-    found = findings(SIZED, "4.5.0", "later")
-    assert named(found) == {"outdated-copied-offset": False, SNAPSHOT: False}
-    assert all("does not test its shields" in finding.remedy for finding in found)
 
 
-def test_the_scan_of_kafka_3_9_is_named_unless_the_jar_shields_it():
-    earlier_jar = {key: text for key, text in WORKING.items() if key != SCAN}
-    [finding] = findings(TIERED, "3.9.2", shields=earlier_jar)
-    assert named([finding]) == {SCAN: False}
-    assert finding.remedy.startswith("upgrade the plugin's jar")
-    assert findings(TIERED, "4.0.2", shields=earlier_jar) == []
+def test_the_scan_of_kafka_3_9_is_named_without_the_shield():
     [finding] = findings(TIERED, series="3.9", manager="other")
+    assert named([finding]) == {SCAN: False}
     assert finding.remedy.startswith("use Aquifer's metadata manager")

@@ -13,7 +13,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.services.metadata import IN_TRASH, Metadata, Snapshot
-from aquifer_admin.services.peer import if_supported
 
 T = TypeVar("T")
 
@@ -76,7 +75,7 @@ async def _other_ids(peer: Metadata, topic: TopicInfo) -> set[str]:
     others = {str(where.topic_id) for where, has_segments in remote.items() if has_segments}
     if others := others - {str(topic.topic_id)}:
         # After a rebuild, the partitions of this cluster's deleted topics are listed too.
-        pages = await if_supported(peer.list_trashed_topics(topic=topic.name)) or ()
+        pages = await peer.list_trashed_topics(topic=topic.name)
         others -= {deleted.topic_id for page in pages for deleted in page.topics}
     return others | (await _reported_ids(peer, topic.name) - {str(topic.topic_id)})
 

@@ -168,7 +168,7 @@ async def read_default_properties(
     scopes = [""]
     if broker := max(snapshot.brokers, key=lambda broker: broker.alive, default=None):
         scopes.append(str(broker.broker_id))
-        in_file = await metadata.topic_defaults(str(broker.broker_id)) or {}
+        in_file = await metadata.topic_defaults(broker.broker_id) or {}
         properties |= {name: (text, None) for name, text in in_file.items()}
     for scope in scopes:
         dynamic = snapshot.broker_configs.get(scope, {})

@@ -37,7 +37,8 @@ _TOPIC = (
     Column(key="cluster_id", header="CLUSTER"),
     TOPIC_ID,
 )
-_UNCHECKED = "An earlier release imported the unchecked segments; `aquifer scrub TOPIC --shallow` counts the other plugin's among them."
+# Stored by 0.3.0: imported segments without a record of which plugin wrote them.
+_UNCHECKED = "The unchecked segments were imported without a record of their plugin; `aquifer scrub TOPIC --shallow` counts the other plugin's among them."
 
 
 @command(app, "check", asks_kafka=True)

@@ -4,7 +4,6 @@ from dataclasses import replace
 from typing import Annotated
 
 import typer
-from aquifer_core.errors import InvalidRequestError
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.text.amounts import as_bytes
 
@@ -200,16 +199,6 @@ async def verify(
             session, chosen, lambda done, total: bars.update(bar, completed=done, total=total)
         )
     return with_notices(verified_report(outcomes), sources.notices)
-
-
-@command(app, "rewrap", hidden=True)
-async def rewrap(
-    _session: Session, _topic: Annotated[str | None, typer.Argument(metavar="[TOPIC]")] = None
-) -> Report:
-    """Point to the command that rewraps everything that needs a key."""
-    raise InvalidRequestError(
-        "a key also protects WAL files, the journal's mirror and the trash, so run `aquifer keys rewrap KEY` with the old key's id"
-    )
 
 
 @command(app, "warm", asks_kafka=True)

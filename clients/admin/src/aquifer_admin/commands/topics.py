@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Annotated
 
 import typer
@@ -34,7 +33,6 @@ from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.cluster.lookup import has_broker_nodes, is_expiration_paused
 from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents, read_extents
-from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.kinds import Kind, kind_of
@@ -47,7 +45,7 @@ from aquifer_admin.terminal.bounds import MAX_INT32, MAX_REPLICAS
 from aquifer_admin.terminal.columns import PARTITION, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
-from aquifer_admin.terminal.kafka_options import ConfigOption, TopicArgument
+from aquifer_admin.terminal.kafka_options import TopicArgument
 from aquifer_admin.terminal.prompts import YesOption, confirm, confirm_loss, is_interactive
 from aquifer_admin.terminal.render import (
     Column,
@@ -93,7 +91,7 @@ _CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (TOPIC, TOPIC_ID)
 _SHAPE = tuple(column for column in _TOPIC[2:] if column.key != "leaderless_partitions")
-_OLDER = "Older forms of --kind"
+_OTHER_FORMS = "Other forms of --kind"
 _KIND_CONFIGS = {
     Kind.COORDINATED: {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"},
     Kind.TIERED: {REMOTE_STORAGE_ENABLE: "true"},
@@ -200,20 +198,22 @@ async def create(
         ),
     ] = None,
     tiered: Annotated[
-        bool, typer.Option("--tiered", help="Turns tiering on.", rich_help_panel=_OLDER)
+        bool, typer.Option("--tiered", help="Turns tiering on.", rich_help_panel=_OTHER_FORMS)
     ] = False,
     diskless: Annotated[
         bool,
         typer.Option(
             "--diskless",
             help="Makes the topic coordinated, unless a mode is given.",
-            rich_help_panel=_OLDER,
+            rich_help_panel=_OTHER_FORMS,
         ),
     ] = False,
     diskless_mode: Annotated[
         str | None,
         typer.Option(
-            metavar="leader|coordinator", help=f"Sets {DISKLESS_MODE}.", rich_help_panel=_OLDER
+            metavar="leader|coordinator",
+            help=f"Sets {DISKLESS_MODE}.",
+            rich_help_panel=_OTHER_FORMS,
         ),
     ] = None,
     topic_id: Annotated[
@@ -224,7 +224,6 @@ async def create(
         ),
     ] = None,
     validate_only: CheckOnly = False,
-    command_config: ConfigOption = None,
 ) -> Report:
     """Create a topic."""
     configs = dict(_pair("--config", text) for text in config or ())
@@ -247,15 +246,12 @@ async def create(
         replication_factor=replication_factor,
         configs=configs,
     )
-    login = partial(ClientSettings.read, file=command_config)
-    made = await create_topic(
-        session, new, topic_id, validate_only=validate_only, login=login, kind=kind
-    )
+    made = await create_topic(session, new, topic_id, validate_only=validate_only, kind=kind)
     has_returned = topic_id is not None and not validate_only and not made.result.reason
-    state = await session.metadata.recovery_state() if has_returned else None
+    state = await session.metadata.describe_recovery() if has_returned else None
     report = _outcomes("Would be created" if validate_only else "Created", [made.result])
     report = with_notices(report, [*made.notices, *await _trash_notices(session, made.result)])
-    if not has_returned or report.exit_code:
+    if state is None or report.exit_code:
         return report
     # The topic exists now. Only a loss fails the command, not a broker or a manager that has yet to start.
     return with_audit(report, await audit_returned_topic(session, topic, state))

@@ -78,10 +78,11 @@ async def why(
             return explanations
 
         rows = [row for rows in await in_parallel(map(explain, partitions)) for row in rows]
-    document: Document = {"topic": topic, "explanations": list(map(asdict, rows))}
-    # Programs written for 0.4.0 look for `still_local` in the document.
-    shown = map(as_diskless, rows) if diskless_mode(found.configs) else rows
-    body = table(f"Explanations for {topic}", _EXPLANATION, list(map(asdict, shown)))
+    explanations = list(
+        map(asdict, map(as_diskless, rows) if diskless_mode(found.configs) else rows)
+    )
+    document: Document = {"topic": topic, "explanations": explanations}
+    body = table(f"Explanations for {topic}", _EXPLANATION, explanations)
     advice = list(filter(None, [await view.advice(found)]))
     if view.kafka_cluster_id is not None:
         notices = [*advice, *clusters.apache.failure_notices, *clusters.unconfirmed_notices]

@@ -224,7 +224,7 @@ async def read_extents(
     asked = asked if topics and ask_brokers else []
     reports = asyncio.gather(*(read_broker_usage(session, broker, topic or "") for broker in asked))
     try:
-        remote = await read_remote_usage(session, snapshot, topic or "")
+        remote = await read_remote_usage(session, topic or "")
         defaults = await read_topic_defaults(session.metadata, snapshot)
         clusters = clusters or await read_clusters(session, topic, snapshot)
         brokers = await reports

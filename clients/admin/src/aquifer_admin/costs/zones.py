@@ -24,5 +24,5 @@ def assumed_of_storage(storage_zones: Sequence[str]) -> str:
         return f"{unknown} storage replica(s) do not set AQUIFER_STORAGE_ZONE. They are {spread}."
     return (
         f"Storage works in {', '.join(sorted(set(storage_zones)))}. Its traffic crosses zones for brokers"
-        " elsewhere, without broker.rack, or with a plugin of release 0.6.0 or earlier."
+        " elsewhere, or without broker.rack."
     )

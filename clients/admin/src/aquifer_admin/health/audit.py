@@ -17,7 +17,7 @@ from aquifer_rpc.convert.health import finding_from_pb, gap_from_pb
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata, Snapshot
-from aquifer_admin.services.peer import Role, if_supported, is_unsupported
+from aquifer_admin.services.peer import Role, UnservedCallError
 
 _LISTING_S: Final = 300.0
 _SKIPPED: Final = "audit: offsets are not checked"
@@ -50,10 +50,10 @@ async def read_audit(session: Session, topic: str = "") -> Audit:
     """Asks a manager for its audit. A failure becomes a finding."""
     try:
         report = await session.manager.get_audit_report(topic=topic)
+    except UnservedCallError:  # A manager on other plugins than the two services has no audit.
+        remedy = "let the manager use the metadata and storage services"
+        return Audit(findings=[FindingCode.CHECK_SKIPPED.found("manager", _SKIPPED, remedy)])
     except AquiferError as error:
-        if is_unsupported(error):
-            remedy = "upgrade the manager, and let it use the metadata and storage services"
-            return Audit(findings=[FindingCode.CHECK_SKIPPED.found("manager", _SKIPPED, remedy)])
         return Audit(findings=[failed_check("audit", Role.MANAGER, error)])
     return Audit(
         findings=list(map(finding_from_pb, report.findings)),
@@ -86,11 +86,7 @@ def audit_hidden(snapshot: Snapshot, only: TopicInfo | None = None) -> Audit:
 async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
     """Audits offsets from the database alone. Missing ones are errors in coordinated partitions, and warnings in others, whose brokers may have the records."""
     gaps, found = gaps_by_partition(await peer.snapshot()), list[Finding]()
-    pages = await if_supported(peer.list_stored_offsets.within(_LISTING_S)(topic=topic))
-    if pages is None:
-        return [
-            FindingCode.CHECK_SKIPPED.found("metadata", _SKIPPED, "upgrade the metadata service")
-        ]
+    pages = await peer.list_stored_offsets.within(_LISTING_S)(topic=topic)
     for partition in (stored for page in pages for stored in page.partitions):
         where = tip_from_pb(partition.topic_id_partition)
         result = audit_offsets(

@@ -15,7 +15,6 @@ from aquifer_admin.costs.prices import DEFAULT_PRICES, FREE_PUTS_PER_S, MONTH_S
 from aquifer_admin.health.processes import BrokerState, State
 from aquifer_admin.services.broker import Broker
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.peer import if_supported
 
 _MAX_LINES: Final = 20
 _USUAL: Final = "diskless.wal.puts.per.second"
@@ -129,11 +128,11 @@ async def _ask_all(
     ask: Callable[[Broker, int], Awaitable[Iterable[Finding]]],
     task: str,
 ) -> list[Finding]:
-    """Collects the findings of the serving brokers. A broker that lacks the RPC has none, and any other failure is a finding."""
+    """Collects the findings of the serving brokers. A failure is a finding too."""
 
     async def attempt(broker_id: int, address: str) -> Iterable[Finding]:
         try:
-            return await if_supported(ask(session.broker(address), broker_id)) or ()
+            return await ask(session.broker(address), broker_id)
         except AquiferError as error:
             cause = f"cannot {task}: {error.message}"
             return [FindingCode.CHECK_SKIPPED.found(f"broker {broker_id}", cause, "")]

@@ -10,7 +10,7 @@ from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import Role, is_unsupported
+from aquifer_admin.services.peer import Role
 
 _REMEDY = "synchronize the clocks"
 
@@ -37,7 +37,7 @@ async def _errors(metadata: Metadata) -> list[Finding]:
     try:
         clocks = await metadata.describe_clocks()
     except AquiferError as error:
-        return [] if is_unsupported(error) else [failed_check("clock", Role.METADATA, error)]
+        return [failed_check("clock", Role.METADATA, error)]
     return describe_skews(clocks, metadata.address)
 
 

@@ -26,15 +26,15 @@ async def database_findings(session: Session, snapshot: Snapshot) -> list[Findin
     Raises:
         AquiferError: no replica responds.
     """
-    recovery = await session.metadata.recovery_state()
+    recovery = await session.metadata.describe_recovery()
     described = await in_parallel(map(_describe, session.metadata_replicas))
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
     found = [outdated(f"database: {error}", "") for error, _, _ in described if error]
-    if recovery is not None and recovery.outdated and not found:  # a metadata service before 0.3.0
+    if recovery.outdated and not found:  # The replica that knows why may not have answered.
         found.append(
             outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
         )
-    awaited = [] if recovery is None else list(recovery.awaited_brokers)
+    awaited = list(recovery.awaited_brokers)
     incomplete = partial(FindingCode.RECOVERY_INCOMPLETE.found, "recovery")
     if AWAITED_JOURNAL in awaited:
         found.append(incomplete(f"recovery: {JOURNAL_PENDING}", ""))
@@ -78,17 +78,18 @@ def _of_topics(snapshot: Snapshot) -> Iterator[Finding]:
             f"retention of {counted(count, 'topic')} is paused after a recovery or a restore",
             "review it with `aquifer metadata confirm`, then add `--apply`",
         )
+    # Stored by 0.2.0: an ordinary topic with the name of one of Kafka's internal topics.
     for name in (topic.name for topic in snapshot.topics if topic.name in INTERNAL_TOPICS):
         yield FindingCode.TOPIC_OBSOLETE.found(
             name,
-            f"an earlier release created the topic {name}. It is always empty, so tools that read it see nothing and get no error.",
+            f"the topic {name} is always empty, so tools that read it see nothing and get no error.",
             f"Run `aquifer topics delete {shell_arguments(name)}`.",
         )
 
 
 async def _describe(replica: Metadata) -> tuple[str, Sequence[str], str]:
     """Returns a replica's error and warnings about the database, and why it refuses watches."""
-    with suppress(AquiferError):  # it lacks the RPC, or has an outage with its own finding
+    with suppress(AquiferError):  # An outage has its own finding.
         database = await replica.describe_database()
         return database.error, database.warnings, database.watch_refusal
     return "", (), ""

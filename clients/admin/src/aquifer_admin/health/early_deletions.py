@@ -8,7 +8,6 @@ from aquifer_core.text.escaping import shell_arguments, shell_word
 
 from aquifer_admin.apache.model import Apache
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 
 
 async def early_deletion_findings(peer: Metadata, apache: Apache) -> list[Finding]:
@@ -26,8 +25,7 @@ async def early_deletion_findings(peer: Metadata, apache: Apache) -> list[Findin
     }
     if not retention_ms:
         return []
-    response = await if_supported(peer.list_early_deletions(retention_ms=retention_ms))
-    deletions = response.partitions if response else ()
+    deletions = (await peer.list_early_deletions(retention_ms=retention_ms)).partitions
     starts = {
         (key, log.where.partition): log.offsets.log_start_offset
         for key in {deletion.topic_id for deletion in deletions}

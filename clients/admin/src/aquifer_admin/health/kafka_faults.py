@@ -13,11 +13,6 @@ from aquifer_admin.apache.releases import NEWEST, Release, Version, release_of, 
 from aquifer_admin.output.values import counted
 
 _OLDEST: Final[Version] = ()
-_UPGRADE_JAR: Final = "upgrade the plugin's jar, which prevents it"
-_TEST_SHIELDS: Final = "upgrade the plugin's jar, because this one does not test its shields"
-_FIRST_UNTRIED: Final[Version] = (4, 5)
-"""The shields of 0.5.0, which has no such test, are known to work before this release of Kafka."""
-_SCAN: Final = "KAFKA-16780"
 _AGE_OF_UNIX_TIME_MS: Final = 1_700_000_000_000
 
 
@@ -111,7 +106,7 @@ FAULTS: Final = (
         is_shielded_by_storage=True,
     ),
     Fault(
-        key=_SCAN,
+        key="KAFKA-16780",
         releases=[(_OLDEST, (4, 0, 0))],
         condition="tiered",
         applies=lambda topic: topic.is_tiered,
@@ -158,31 +153,28 @@ class _Setup:
     """A broker's release and shields.
 
     Attributes:
-        to_shield: how the broker gets shields that can be trusted; None if it has them.
+        has_other_manager: it lacks Aquifer's metadata manager, and so most shields.
         broken: pairs of a fault's key and what the plugin's test of that shield has missed.
-        lacks_scan_shield: its jar is older than 0.7.0.
     """
 
     release: Release
-    to_shield: str | None
+    has_other_manager: bool = False
     broken: frozenset[tuple[str, str]] = frozenset()
-    lacks_scan_shield: bool = False
 
     def is_exposed_to(self, fault: Fault) -> bool:
-        """Whether the broker is known to lack the fault's shield. Beside another metadata manager, nothing reports the jar's release."""
-        if fault.key in dict(self.broken) or (fault.key == _SCAN and self.lacks_scan_shield):
+        """Whether the broker is known to lack the fault's shield."""
+        if fault.key in dict(self.broken) or not fault.is_shielded:
             return True
-        if fault.is_shielded_by_storage:
-            return self.to_shield in (_UPGRADE_JAR, _TEST_SHIELDS)
-        return bool(self.to_shield) or not fault.is_shielded
+        return self.has_other_manager and not fault.is_shielded_by_storage
 
     def remedy(self, fault: Fault) -> str:
         """Says how to get the fault's shield, and what else helps."""
         if problem := dict(self.broken).get(fault.key):
             broken = f"the plugin's shield does not work in this Kafka ({problem})"
             return f"{broken}, so install a jar that supports it; or {fault.remedy}"
-        to_shield = self.to_shield or _UPGRADE_JAR
-        return f"{to_shield}; or {fault.remedy}" if fault.is_shielded else fault.remedy
+        if fault.is_shielded:
+            return f"use Aquifer's metadata manager, which prevents it; or {fault.remedy}"
+        return fault.remedy
 
 
 def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> Iterator[Finding]:
@@ -222,26 +214,17 @@ def _setups(cluster: ApacheCluster) -> dict[int, _Setup]:
     setups = {}
     for broker_id in (broker.broker_id for broker in cluster.brokers if broker.alive):
         configs, report = cluster.configs.get(broker_id), reports.get(broker_id)
-        version, to_shield = report.kafka_version if report else "", None
         if configs is not None and not is_tiering_on(configs):
             continue
-        problems = dict(report.shield_problems) if report else {}
+        level = cluster.metadata_levels.get(broker_id)
         if configs is not None and has_other_metadata_manager(configs):
             # A report is from before the change of managers, and Kafka may have been replaced since.
-            version, problems, to_shield = (
-                "",
-                {},
-                "use Aquifer's metadata manager, which prevents it",
-            )
-        elif report and not version:
-            to_shield = _UPGRADE_JAR
-        release = release_of(version, cluster.metadata_levels.get(broker_id))
-        if version and not problems and release.last >= _FIRST_UNTRIED:
-            to_shield = _TEST_SHIELDS
-        broken = frozenset((key, text) for key, text in problems.items() if text)
-        is_old = bool(version) and _SCAN not in problems
+            setups[broker_id] = _Setup(release=release_of("", level), has_other_manager=True)
+            continue
+        problems = report.shield_problems.items() if report else ()
         setups[broker_id] = _Setup(
-            release=release, to_shield=to_shield, broken=broken, lacks_scan_shield=is_old
+            release=release_of(report.kafka_version if report else "", level),
+            broken=frozenset((key, text) for key, text in problems if text),
         )
     return setups
 

@@ -196,7 +196,7 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
             yield _Problem(
                 name,
                 "the plugin does not report to this metadata service",
-                f"check `{address}` with `java -jar {_JAR} check server.properties` on the broker, or upgrade the jar",
+                f"check `{address}` with `java -jar {_JAR} check server.properties` on the broker",
                 code=FindingCode.PLUGIN_SILENT,
             )
     for key, allowed in _RANGES.items():

@@ -159,7 +159,7 @@ async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceS
 async def _outage(peer: Peer, state: State, deadline_s: float | None) -> Outage | None:
     for dependency in _DEPENDENCIES:
         if dependency.role is peer.role and dependency.only_writes == (state is State.SERVING):
-            with suppress(AquiferError):  # it has no such dependency, or is older than 0.5.0
+            with suppress(AquiferError):  # It has no such dependency.
                 wait_s = deadline_s or peer.timeout_s
                 if trouble := await dependency_trouble(peer.channel, dependency.probe, wait_s):
                     return Outage(dependency, trouble)

@@ -8,7 +8,6 @@ from aquifer_core.health.findings import Finding
 from aquifer_rpc.replica_reports import source_findings
 
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,8 +35,8 @@ class ReadReplicaState:
 
 async def read_replica_state(metadata: Metadata) -> ReadReplicaState | None:
     """Describes the read replica; None if the cluster is not one."""
-    state = await if_supported(metadata.describe_read_replica())
-    if state is None or not state.source_cluster_id:
+    state = await metadata.describe_read_replica()
+    if not state.source_cluster_id:
         return None
     report = state.report
     return ReadReplicaState(

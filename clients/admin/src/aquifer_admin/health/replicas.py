@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.escaping import shell_arguments
@@ -45,33 +45,31 @@ def is_under_replicated(partition: PartitionInfo) -> bool:
 
 def unhealthy_partitions(snapshot: Snapshot) -> list[UnhealthyPartition]:
     """Lists the unhealthy partitions, starting with those that serve nothing."""
-    able = _able_to_recover(snapshot)
     rows = [
         UnhealthyPartition(
             topic=topic.name,
             partition=partition.partition,
-            state=_state(partition, able),
+            state=_state(partition),
             coordinated=is_coordinated(topic.configs),
             replicas=list(partition.replicas),
             isr=list(partition.isr),
             waiting_for=[partition.leader]
-            if _is_recovering(partition, able)
+            if _is_recovering(partition)
             else _waiting_for(topic, partition),
             failed_disks=list(partition.offline_replicas),
             missing_logs=_lacking_brokers(partition),
         )
         for topic in snapshot.topics
         for partition in topic.partitions
-        if partition.leader < 0 or _is_recovering(partition, able) or is_under_replicated(partition)
+        if partition.leader < 0 or _is_recovering(partition) or is_under_replicated(partition)
     ]
     return sorted(rows, key=lambda row: row.state is PartitionCondition.UNDER_REPLICATED)
 
 
 def count_leaderless(snapshot: Snapshot) -> int:
     """Partitions without a leader, or whose leader serves nothing because it is recovering."""
-    able = _able_to_recover(snapshot)
     partitions = (partition for topic in snapshot.topics for partition in topic.partitions)
-    return sum(partition.leader < 0 or _is_recovering(partition, able) for partition in partitions)
+    return sum(partition.leader < 0 or _is_recovering(partition) for partition in partitions)
 
 
 def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Finding]:
@@ -183,20 +181,14 @@ def _brokers(numbers: Sequence[int]) -> str:
     return f"broker{'' if len(numbers) == 1 else 's'} {', '.join(map(str, numbers))}".strip()
 
 
-def _able_to_recover(snapshot: Snapshot) -> set[int]:
-    """Returns the brokers that recover a log before they lead it. Those before 0.3.0 lead without a recovery."""
-    brokers = snapshot.brokers
-    return {broker.broker_id for broker in brokers if LEADER_RECOVERY_FEATURE in broker.features}
+def _is_recovering(partition: PartitionInfo) -> bool:
+    return partition.leader_recovering and partition.leader >= 0
 
 
-def _is_recovering(partition: PartitionInfo, able: set[int]) -> bool:
-    return partition.leader_recovering and partition.leader in able
-
-
-def _state(partition: PartitionInfo, able: set[int]) -> PartitionCondition:
+def _state(partition: PartitionInfo) -> PartitionCondition:
     if partition.leader < 0:
         return PartitionCondition.OFFLINE
-    if _is_recovering(partition, able):
+    if _is_recovering(partition):
         return PartitionCondition.RECOVERING
     return PartitionCondition.UNDER_REPLICATED
 

@@ -8,7 +8,6 @@ from aquifer_admin.apache.model import Apache
 from aquifer_admin.cluster.retention import read_topic_defaults, retention_of
 from aquifer_admin.output.values import as_time, counted
 from aquifer_admin.services.metadata import Metadata, Snapshot
-from aquifer_admin.services.peer import if_supported
 
 
 async def stuck_retention_findings(peer: Metadata, nodes: Snapshot, kafka: Apache) -> list[Finding]:
@@ -17,8 +16,7 @@ async def stuck_retention_findings(peer: Metadata, nodes: Snapshot, kafka: Apach
     Raises:
         AquiferError: the metadata service failed.
     """
-    response = await if_supported(peer.list_future_segments())
-    listed = response.partitions if response else ()
+    listed = (await peer.list_future_segments()).partitions
     rows = [
         (row.topic_id, row.partition, row.start_offset, row.end_offset, row.timestamp_ms)
         for row in listed

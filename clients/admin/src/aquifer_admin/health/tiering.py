@@ -12,13 +12,12 @@ from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
-from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_admin.cluster.managed import Listing, ManagedPartition
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.peer import Role, is_unsupported
+from aquifer_admin.services.peer import Role
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 
 _OVERDUE_MS: Final = 3_600_000
@@ -109,8 +108,7 @@ async def read_wal_findings(session: Session) -> list[Finding]:
         ):
             pins += await coordinated_pins(session)
     except AquiferError as error:
-        is_older = is_unsupported(error) or is_unimplemented(error)
-        return [] if is_older else [failed_check("WAL files", Role.METADATA, error)]
+        return [failed_check("WAL files", Role.METADATA, error)]
     return list(wal_findings(pins))
 
 

@@ -23,7 +23,7 @@ from aquifer_core.errors import (
 from aquifer_admin.kafka.failures import extended
 from aquifer_admin.kafka.settings import Security
 from aquifer_admin.links.source import connect_source, source_settings
-from aquifer_admin.links.status import read_link, requiring_links
+from aquifer_admin.links.status import read_link
 from aquifer_admin.services.connection import Session
 
 
@@ -45,9 +45,8 @@ async def create_link(session: Session, name: str, options: LinkOptions) -> None
     """Creates a link to the cluster that answers at the source's address."""
     link = pb.Link(name=name, topics=".*")
     _apply(link, options)
-    with requiring_links():
-        sealed = await _sign_in(session, link, options)
-        await session.metadata.put_link(link=link, sealed_properties=sealed)
+    sealed = await _sign_in(session, link, options)
+    await session.metadata.put_link(link=link, sealed_properties=sealed)
 
 
 async def read_or_revive(session: Session, name: str, wait_s: float) -> pb.ListLinksResponse:

@@ -2,19 +2,17 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_client.kafka.brokers import address_text
 from aquifer_core.config.withholding import withheld_findings
-from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.convert.health import finding_from_pb
 
 from aquifer_admin.services.metadata import Metadata, Snapshot
-from aquifer_admin.services.peer import if_supported, is_unsupported
 
 POLL_S: Final = 0.2
 
@@ -96,21 +94,9 @@ class LinkStatus:
     not_checked: Sequence[str] = ()
 
 
-@contextmanager
-def requiring_links() -> Iterator[None]:
-    """Adds the remedy to the error of a service whose release has no links."""
-    try:
-        yield
-    except AquiferError as error:
-        if is_unsupported(error):
-            remedy = "its release has no links, so finish the upgrade"
-            raise InvalidRequestError(f"{error.message}; {remedy}") from error
-        raise
-
-
 async def read_links(metadata: Metadata) -> list[LinkStatus]:
-    """Lists all links. A service of an older release has none."""
-    return list(map(link_status, await if_supported(metadata.list_links()) or ()))
+    """Lists all links."""
+    return list(map(link_status, await metadata.list_links()))
 
 
 async def read_link(
@@ -129,8 +115,7 @@ async def read_link(
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + wait_s
     while True:
-        with requiring_links():
-            [found] = await metadata.list_links(name=name)
+        [found] = await metadata.list_links(name=name)
         if until(found) or loop.time() >= deadline_s:
             return found
         await asyncio.sleep(POLL_S)
@@ -152,6 +137,7 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
     findings = list(map(finding_from_pb, found.findings))
     copies = {topic.topic_id for topic in found.topics if not topic.sealed}
     is_down = any((one.code, one.subject) == (FindingCode.LINK_DOWN, link.name) for one in findings)
+    # Stored by 0.5.0: a report without a checklist, until a manager replaces it.
     is_current = (
         report.has_checklist and copies and copies <= {row.topic_id for row in report.topics}
     )

@@ -5,13 +5,12 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_rpc.convert.cluster import topic_from_pb
 
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 
 
 async def read_topic_in_use(metadata: Metadata) -> TopicInfo | None:
     """The metadata topic; None if segment metadata is in PostgreSQL."""
-    response = await if_supported(metadata.describe_metadata_topic())
-    topic = topic_from_pb(response.topic) if response and response.HasField("topic") else None
+    response = await metadata.describe_metadata_topic()
+    topic = topic_from_pb(response.topic) if response.HasField("topic") else None
     return None if state_of(topic) is TopicState.RETIRED else topic
 
 

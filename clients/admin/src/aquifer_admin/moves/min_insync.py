@@ -28,8 +28,8 @@ async def read_min_insync_replicas(
     unknown = [broker_id for broker_id, value in zip(ids, defaults, strict=True) if value is None]
     if unknown and any(factor < len(partition.replicas) for partition in topic.partitions):
         raise PreconditionError(
-            f"topic {topic.name!r} has the default {_KEY} of brokers {unknown}, which they or the"
-            " metadata service are too old to report; upgrade them, or first run"
+            f"topic {topic.name!r} has the default {_KEY} of brokers {unknown}, which they have"
+            " not reported; start them, or first run"
             f" `aquifer topics alter {shell_arguments(topic.name, options=f'--set {_KEY}=N')}`",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
@@ -40,7 +40,8 @@ async def _default_of(metadata: Metadata, snapshot: Snapshot, broker_id: int) ->
     for name in (str(broker_id), ""):
         if (value := _value(snapshot.broker_configs.get(name, {}))) is not None:
             return value
-    if (defaults := await metadata.topic_defaults(str(broker_id))) is None:
+    # Stored by 0.1.0: the registration of a broker without its defaults, until that broker starts again.
+    if (defaults := await metadata.topic_defaults(broker_id)) is None:
         return None
     return _value(defaults) or int(TOPIC_DEFINITIONS[_KEY].default)
 

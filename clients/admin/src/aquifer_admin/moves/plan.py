@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import (
     NO_LEADER,
-    REPLICATION_FEATURE,
     BrokerInfo,
     PartitionInfo,
     TopicInfo,
@@ -134,7 +133,7 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
 
 
 def _can_host(broker: BrokerInfo) -> bool:
-    return broker.alive and not broker.is_stateless and REPLICATION_FEATURE in broker.features
+    return broker.alive and not broker.is_stateless
 
 
 def _draft(topic: str, info: PartitionInfo, goal: Goal, usable: Collection[int]) -> Draft:

@@ -6,14 +6,12 @@ from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from typing import Final
 
-from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     PartitionInfo,
     TopicInfo,
     TopicPartition,
 )
-from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import InvalidRequestError
 
@@ -146,7 +144,7 @@ async def propose(
         targets=targets,
         elections=list(dict.fromkeys([*targets, *displaced])),
         throttle=throttle,
-        warnings=list(_warnings(brokers, goal, plan, crowded, is_throttled=throttle != LONG_MAX)),
+        warnings=list(_warnings(brokers, goal, plan, crowded)),
     )
 
 
@@ -231,7 +229,7 @@ def _broker_changes(
 
 
 def _warnings(
-    brokers: list[BrokerInfo], goal: Goal, plan: Plan, crowded: list[int], *, is_throttled: bool
+    brokers: list[BrokerInfo], goal: Goal, plan: Plan, crowded: list[int]
 ) -> Iterator[str]:
     if full := sorted(_trash_gets(plan).intersection(crowded)):
         yield f"brokers {full} have a nearly full disk, and may erase the deleted topics that they get; to keep those, first make room."
@@ -243,11 +241,6 @@ def _warnings(
         yield f"brokers {rackless} have no broker.rack, and count as one more rack."
     if narrowed := _in_fewer_racks(brokers, plan):
         yield f"{named(narrowed)} will be in fewer racks than now; to avoid that, first add a broker to each rack that loses its last one."
-    unable = {broker.broker_id for broker in brokers if THROTTLE_FEATURE not in broker.features}
-    if is_throttled and any(
-        unable.intersection((move.info.leader, *move.copies)) for move in plan.moves
-    ):
-        yield f"brokers {sorted(unable)} are of an older release. Copies between them are not throttled."
     for topic, least in goal.min_insync_replicas.items():
         if goal.replication_factor == least > 1:
             yield f"with min.insync.replicas={least}, {topic} refuses acks=all while any of its brokers is down."

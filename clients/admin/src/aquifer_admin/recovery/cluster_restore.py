@@ -2,8 +2,8 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
@@ -19,7 +19,6 @@ from aquifer_admin.recovery.rebuild_plan import StoredSegments
 from aquifer_admin.recovery.rebuilding import Holdings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import is_unsupported
 from aquifer_admin.services.storage import Storage
 
 _MIN_TIMEOUT_S = 300.0
@@ -73,15 +72,14 @@ class ClusterRestore:
         Raises:
             PreconditionError: The cluster is running.
         """
-        state = await metadata.recovery_state()
+        state = await metadata.describe_recovery()
         # With brokers on this database the restore itself is refused, and names them.
-        if not self.result.cluster_id or (state is not None and state.live_brokers):
+        if not self.result.cluster_id or state.live_brokers:
             return
-        with _unless_unsupported():
-            stopped = await storage.await_cluster_stopped.within(_MIN_TIMEOUT_S)(
-                cluster_id=self.result.cluster_id
-            )
-            self.options.owner_version = stopped.owner_version
+        stopped = await storage.await_cluster_stopped.within(_MIN_TIMEOUT_S)(
+            cluster_id=self.result.cluster_id
+        )
+        self.options.owner_version = stopped.owner_version
 
     async def take_over(self, metadata: Metadata, storage: Storage) -> None:
         """Restores the cluster and makes this database its owner.
@@ -93,10 +91,9 @@ class ClusterRestore:
         self.options.caller_claims = True
         await self.run(metadata, dry_run=False)
         if self.result.cluster_id and self.result.version:
-            with _unless_unsupported():
-                await storage.claim_cluster(
-                    cluster_id=self.result.cluster_id, version=self.result.version
-                )
+            await storage.claim_cluster(
+                cluster_id=self.result.cluster_id, version=self.result.version
+            )
 
     async def run(self, metadata: Metadata, *, dry_run: bool) -> None:
         """Sends the restore and keeps its result. Topics beyond the first page are those of the last dry run."""
@@ -133,29 +130,16 @@ class ClusterRestore:
         return await metadata.restore_cluster(requests(), max(metadata.timeout_s, _MIN_TIMEOUT_S))
 
 
-async def _is_running(metadata: Metadata) -> bool:
-    with _unless_unsupported():
-        return (await metadata.describe_owner()).running
-    return False
-
-
-async def list_clusters(storage: Storage) -> manifest_pb2.ListManifestsResponse | None:
-    """Lists the manifests and owner records of all clusters; None if the storage service predates manifests."""
-    with _unless_unsupported():
-        return await storage.list_manifests(with_owners=True)
-    return None
-
-
 RecoveryState = recovery_pb2.DescribeRecoveryResponse
-"""What `Metadata.recovery_state` returns."""
+"""What `Metadata.describe_recovery` returns."""
 
 
 async def await_newer_manifest(session: Session, state: RecoveryState) -> bool:
     """Whether the store gets a manifest that was exported after `state` within a few seconds."""
     with suppress(AquiferError):
         for _ in range(20):
-            listing = await list_clusters(session.storage)
-            if listing is None or listing.read_only:
+            listing = await session.storage.list_manifests(with_owners=True)
+            if listing.read_only:
                 break
             if any(
                 manifest.cluster_id == state.cluster_id
@@ -178,14 +162,12 @@ async def plan_own_restore(
 ) -> ClusterRestore | None:
     """Chooses the cluster, tells its topics from others, and dry-runs its restore.
 
-    Returns None if only segments can be restored: the database serves Apache Kafka, or the storage service predates manifests.
+    Returns None if only segments can be restored, because the database serves Apache Kafka.
     `current_id` is the database's cluster id while its brokers run, and otherwise empty.
     """
-    listing = await list_clusters(storage)
-    if listing is None:
-        return None
+    listing = await storage.list_manifests(with_owners=True)
     # Without a running broker node, a running database is one of Apache Kafka, which keeps its topics itself.
-    if not (current_id or wanted_id or brokers) and await _is_running(metadata):
+    if not (current_id or wanted_id or brokers) and (await metadata.describe_owner()).running:
         return None
     chosen = choose_cluster(listing, holdings.owners, current_id=current_id, wanted_id=wanted_id)
     manifests = [manifest for manifest in listing.manifests if manifest.cluster_id == chosen]
@@ -240,10 +222,8 @@ async def _has_coordinated_files(storage: Storage, cluster_id: str) -> bool:
     if not cluster_id:
         return False
     scan = storage.scan_wal_files.within(_MIN_TIMEOUT_S)
-    with _unless_unsupported():
-        async with scan.open(cluster_id=wal_namespace(cluster_id)) as files:
-            return await anext(files, None) is not None
-    return False
+    async with scan.open(cluster_id=wal_namespace(cluster_id)) as files:
+        return await anext(files, None) is not None
 
 
 async def _plan_restore(
@@ -277,13 +257,3 @@ async def _plan_restore(
     restore.options.sequence, restore.data = 0, b""
     await restore.run(metadata, dry_run=True)
     return restore
-
-
-@contextmanager
-def _unless_unsupported() -> Iterator[None]:
-    """Ignores the error of a service that lacks the RPC. Such a service has no owner records, manifests or WAL files to consider."""
-    try:
-        yield
-    except AquiferError as error:
-        if not is_unsupported(error):
-            raise

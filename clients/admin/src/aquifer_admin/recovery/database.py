@@ -8,7 +8,6 @@ from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.rebuilding import Holdings
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 
 _LISTING_S = 24 * 3600.0
 _TOPICS_A_CALL = 1000
@@ -35,7 +34,7 @@ async def record_restored_topics(metadata: Metadata, holdings: Holdings, cluster
     """Lets read replicas serve the restored topics of an Apache Kafka that shares the database of a restored cluster."""
     owner = SegmentOwner(cluster_id=cluster_id, external=True)
     if own := [each for each in holdings.restored if owner in holdings.owners[each.topic_id]]:
-        await if_supported(metadata.complete_segment_rebuild(restored_topics=own))
+        await metadata.complete_segment_rebuild(restored_topics=own)
 
 
 async def complete_segment_rebuild(metadata: Metadata, holdings: Holdings) -> None:
@@ -44,10 +43,8 @@ async def complete_segment_rebuild(metadata: Metadata, holdings: Holdings) -> No
     Raises:
         PreconditionError: The database is out of date and belongs to broker nodes.
     """
-    response = await if_supported(
-        metadata.complete_segment_rebuild(restored_topics=holdings.restored)
-    )
-    if response and response.outdated:
+    response = await metadata.complete_segment_rebuild(restored_topics=holdings.restored)
+    if response.outdated:
         raise PreconditionError(
             "the segments were added, but the topics and settings in the database are out of date too;"
             " stop all brokers and repeat without --segments-only",

@@ -150,7 +150,7 @@ async def audit_once_served(
     The audit passes over a partition without a leader, and a broker notices that a log is gone only when it opens it.
     So an audit counts only for the partitions that had the same leader before and after it.
     """
-    state = await session.metadata.recovery_state()
+    state = await session.metadata.describe_recovery()
     for _ in range(_AUDIT_ATTEMPTS):
         before = await _await_leaders(session, topic_id)
         findings = await audit_returned_topic(session, name, state)

@@ -87,7 +87,7 @@ def classify(
         or any(own in named_owners for named_owners in owners.values())
     )
     has_list = bool(restored_ids or listing.manifests)
-    # Release 0.1.0 wrote neither manifests nor owners.
+    # Stored by 0.1.0: a bucket with neither cluster manifests nor owners.
     is_alone = not has_list and _cluster_ids(listing, owners) <= {cluster_id}
 
     def ownership(topic_id: str) -> Ownership:

@@ -42,7 +42,6 @@ from aquifer_admin.recovery.rebuilding import AcceptedGaps, Holdings, plan_segme
 from aquifer_admin.recovery.recorded_gaps import revise_gaps
 from aquifer_admin.recovery.segment_writer import write_segments
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 
 _LISTING_S = 300.0
 
@@ -134,13 +133,13 @@ async def plan(
             "--cluster-id and --broker cannot be combined with --topic or --segments-only"
         )
     metadata, storage = clients.metadata, clients.storage
-    state = await metadata.recovery_state()
-    offline = state is not None and not state.live_brokers
+    state = await metadata.describe_recovery()
+    offline = not state.live_brokers
     with despite_outdated_database():
         replaced = await read_topic_in_use(metadata) if offline and not segments_only else None
         holdings = await read_holdings(storage, topic, progress)
         chosen = restore = None
-        if state is not None and not segments_only:
+        if not segments_only:
             chosen = await plan_own_restore(
                 metadata,
                 storage,
@@ -154,7 +153,7 @@ async def plan(
                 offline or brokers or state.outdated or chosen.result.source == "manifest"
             ):
                 restore = chosen
-        accepted = await _accepted_gaps(metadata, restore, state.cluster_id if state else "")
+        accepted = await _accepted_gaps(metadata, restore, state.cluster_id)
     return Plan(
         topic=topic,
         offline=offline,
@@ -286,8 +285,8 @@ class _Run:
     async def restore_fates(self) -> None:
         """Restores until when deleted records are kept, and which of them were erased."""
         deleted = self._restore.result.trashed_topics if self._restore else ()
-        if state := await self._metadata.recovery_state():
-            await if_supported(restore_kept_starts(self._clients, state.cluster_id, deleted))
+        state = await self._metadata.describe_recovery()
+        await restore_kept_starts(self._clients, state.cluster_id, deleted)
 
     async def complete_segments(self) -> None:
         """Lets Apache Kafka use the database again, once it has the segments of all topics."""

@@ -32,7 +32,6 @@ from aquifer_admin.recovery.rebuild_plan import (
 from aquifer_admin.recovery.replica_logs import ReadLineages
 from aquifer_admin.recovery.spooled_lists import SpooledLists
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 from aquifer_admin.services.storage import Storage
 
 _SEGMENTS_PER_PAGE = 5000
@@ -160,8 +159,8 @@ async def _recorded(peer: Metadata, keys: Sequence[PartitionKey]) -> Container[P
     """Returns the partitions that may have segments in the database; all of them if the service cannot tell."""
     partitions = [tip_to_pb(_partition(key)) for key in keys]
     with suppress(PreconditionError, InvalidRequestError):
-        if response := await if_supported(peer.find_recorded_partitions(partitions=partitions)):
-            return {keys[index] for index in response.indexes}
+        response = await peer.find_recorded_partitions(partitions=partitions)
+        return {keys[index] for index in response.indexes}
     return set(keys)
 
 

@@ -7,9 +7,7 @@ from aquifer_admin.recovery.cluster_restore import RecoveryState, await_newer_ma
 from aquifer_admin.services.connection import Session
 
 
-async def audit_returned_topic(
-    session: Session, topic: str, state: RecoveryState | None
-) -> list[Finding]:
+async def audit_returned_topic(session: Session, topic: str, state: RecoveryState) -> list[Finding]:
     """Reports what the topic has lost, and warns if the cluster manifest may not include it yet.
 
     Args:
@@ -17,9 +15,7 @@ async def audit_returned_topic(
     """
     audit = await read_audit(session, topic)
     findings = list(audit.findings)
-    if state is not None and (
-        audit.partitions is None or not await await_newer_manifest(session, state)
-    ):
+    if audit.partitions is None or not await await_newer_manifest(session, state):
         cause = f"the cluster manifest may not have {topic} yet, and a rebuild would leave it out"
         findings.append(FindingCode.CHECK_SKIPPED.found(topic, cause, "keep a manager running"))
     return findings

@@ -17,7 +17,6 @@ from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Advance, Progress
 from aquifer_admin.recovery.rebuild_plan import PlannedSegments
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 
 _REASON: Final = f"{REBUILT} from the object store"
 _SEGMENTS_PER_REQUEST: Final = 1000
@@ -102,14 +101,12 @@ class _Writer:
         if not runs:
             return
         append = self._peer.append_rebuilt_segments.within(max(self._peer.timeout_s, _REQUEST_S))
-        response = None
+        appended = set[int]()
         with suppress(PreconditionError, InvalidRequestError):
-            response = await if_supported(
-                append(
-                    runs=[SegmentRun(segments=map(PlannedSegment.finished, run)) for _, run in runs]
-                )
+            response = await append(
+                runs=[SegmentRun(segments=map(PlannedSegment.finished, run)) for _, run in runs]
             )
-        appended = set(response.appended_runs if response else ())
+            appended.update(response.appended_runs)
         for number, (queue, run) in enumerate(runs):
             queue.takes_bulk = number in appended
             if queue.takes_bulk:

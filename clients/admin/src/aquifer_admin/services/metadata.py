@@ -63,7 +63,7 @@ from aquifer_rpc.convert.journal import shards_from_pb
 from aquifer_rpc.kafka_reports import ReportedBroker
 
 from aquifer_admin.services.calls import Stream, Unary
-from aquifer_admin.services.peer import Peer, if_supported
+from aquifer_admin.services.peer import Peer
 
 Snapshot: TypeAlias = topology.ClusterUpdate
 """The brokers, topics and dynamic configs of a cluster at one moment."""
@@ -369,10 +369,12 @@ class Metadata(Peer):
             resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER, resource_name=name, changes=changes
         )
 
-    async def topic_defaults(self, name: str) -> dict[str, str] | None:
-        """Returns the topic defaults in a broker's file, or the cluster's if `name` is empty; None if they are not reported."""
+    async def topic_defaults(self, broker_id: int) -> dict[str, str] | None:
+        """Returns the topic defaults in a broker's file; None if its registration has none."""
         response = await self._describe_configs(
-            resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER, resource_name=name, accepts_omissions=True
+            resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
+            resource_name=str(broker_id),
+            accepts_omissions=True,
         )
         defaults = dict(response.topic_defaults.configs)
         return defaults if response.HasField("topic_defaults") else None
@@ -439,23 +441,20 @@ class Metadata(Peer):
         return [convert.segment_event_from_pb(event, segment_id) for event in response.events]
 
     async def remote_partitions(self, topic: str) -> dict[TopicIdPartition, bool]:
-        """Lists the tiered partitions of all clusters under a topic name (empty: any), with whether each has segments.
-
-        A service without this RPC lists none.
-        """
-        rows = await if_supported(self.list_remote_partitions(topic=topic)) or ()
+        """Lists the tiered partitions of all clusters under a topic name (empty: any), with whether each has segments."""
+        rows = await self.list_remote_partitions(topic=topic)
         return {convert.tip_from_pb(row.partition): row.has_segments for row in rows}
 
     async def kafka_reports(self) -> list[ReportedBroker]:
-        """Lists the last report of every broker of Apache Kafka. A service without this RPC has none."""
-        return await if_supported(self.list_kafka_brokers()) or []
+        """Lists the last report of every broker of Apache Kafka."""
+        return await self.list_kafka_brokers()
 
     async def kafka_topics(
         self, name: str = "", *, counts: bool = False
     ) -> list[kafka_pb.KafkaTopic]:
         """Lists the topics with a name (empty: any) that have segments and are not the broker nodes'."""
         call = self.list_kafka_topics.within(_COUNTING_S if counts else None)
-        pages = await if_supported(call(topic=name, with_counts=counts)) or []
+        pages = await call(topic=name, with_counts=counts)
         return [topic for page in pages for topic in page.topics]
 
     async def pauses(self) -> list[TaskPause]:
@@ -466,10 +465,6 @@ class Metadata(Peer):
     async def shards(self) -> Shards:
         """Describes the journal's shards."""
         return shards_from_pb((await self.describe_shards()).shards)
-
-    async def recovery_state(self) -> recovery_pb.DescribeRecoveryResponse | None:
-        """Describes a recovery in progress; None if the service predates recovery."""
-        return await if_supported(self.describe_recovery())
 
     async def restore_cluster(
         self, requests: AsyncIterator[recovery_pb.RestoreClusterRequest], timeout_s: float

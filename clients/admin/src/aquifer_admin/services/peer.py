@@ -1,12 +1,12 @@
 """The connection to one service, with per-call deadlines and errors that name the service."""
 
-from collections.abc import AsyncGenerator, Awaitable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from enum import StrEnum
 from typing import Any, TypeVar
 
 import grpc.aio
-from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
+from aquifer_core.errors import AquiferError, ErrorReason, InternalError, PreconditionError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_connect_failure, is_handshake_failure, is_unimplemented
@@ -34,6 +34,10 @@ class Role(StrEnum):
     def variable(self) -> str:
         """Environment variable with its addresses."""
         return f"AQUIFER_ADMIN_{self.name}"
+
+
+class UnservedCallError(InternalError):
+    """The server at a peer's address does not have the RPC."""
 
 
 class Peer:
@@ -125,13 +129,18 @@ class Peer:
 
     def located(self, error: AquiferError) -> AquiferError:
         """The same error with service, address and remedy in its text."""
-        text = cause(error)
+        where, text = f"{self.name} at {self.address}", cause(error)
+        if is_unimplemented(error):
+            option = f" ({self.role.option} or {self.role.variable})" if self.role else ""
+            return UnservedCallError(
+                f"{where}: it does not serve this call ({text}); check that the address{option}"
+                " is not that of another kind of service, or finish the upgrade"
+            )
         remedy = self._remedies().get(error.reason)
         if error.reason is ErrorReason.NOT_READY and isinstance(error, PreconditionError):
             remedy = None  # The service runs, and has said what stands in the way.
         if is_handshake_failure(error):
             remedy = "if it is running, check --tls-ca, --tls-certificate and --tls-key"
-        where = f"{self.name} at {self.address}"
         return type(error)(
             "; ".join(filter(None, (f"{where}: {text}", remedy, self.changes.caveat(error)))),
             reason=error.reason,
@@ -158,18 +167,3 @@ def cause(error: AquiferError) -> str:
     if error.reason is not ErrorReason.PEER_UNAVAILABLE:
         return text
     return f"unreachable ({text.rsplit(': ', 1)[-1]})"
-
-
-def is_unsupported(error: AquiferError) -> bool:
-    """Whether an error of a `Peer` means that its service is of a release that lacks the RPC."""
-    return isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)
-
-
-async def if_supported(call: Awaitable[Res]) -> Res | None:
-    """Awaits a call of a `Peer`. Returns None if its service is of a release that lacks the RPC."""
-    try:
-        return await call
-    except AquiferError as error:
-        if is_unsupported(error):
-            return None
-        raise

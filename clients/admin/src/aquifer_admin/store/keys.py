@@ -20,7 +20,7 @@ from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.segments.each_segment import Outcomes
 from aquifer_admin.segments.rewrapping import Rewrapped, rewrap_segments
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.peer import Role, if_supported
+from aquifer_admin.services.peer import Role
 from aquifer_admin.services.storage import Storage
 
 _WHOLE_STORE_S: Final = 24 * 3600.0
@@ -52,17 +52,12 @@ class KeyUsage:
 
 
 async def read_key_usage(session: Session, progress: Progress = unobserved) -> KeyUsage:
-    """Reads every manifest in the store, and the links.
-
-    Raises:
-        PreconditionError: a storage service is too old to report its active key.
-    """
+    """Reads every manifest in the store, and the links."""
     before, missed_before = await _active_keys(session)
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], str] = {}
     advance = progress("reading manifests", None)
-    storage = await _newest_replica(session)
-    async with storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
+    async with session.storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
         async for reference in references:
             counts[reference.key_id, reference.kind] += 1
             examples.setdefault((reference.key_id, reference.kind), reference.object_key)
@@ -92,8 +87,7 @@ async def require_known_key(session: Session, key_id: str) -> None:
 
 async def require_nothing_encrypted(session: Session) -> None:
     """Raises `PreconditionError` at the first object that needs a key."""
-    storage = await _newest_replica(session)
-    async with storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
+    async with session.storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
         async for reference in references:
             raise PreconditionError(
                 f"objects such as {reference.object_key} are encrypted, and no service without the key ring can read them;"
@@ -127,27 +121,14 @@ async def rewrap_key(
     stored = await session.storage.stored_segments("", _WHOLE_STORE_S)
     segments = [segment.metadata for segment in stored if segment.key_id == key_id]
     outcomes = await rewrap_segments(session, segments, progress)
-    storage = await _newest_replica(session)
-    response = await if_supported(storage.rewrap_wal_files.within(_WHOLE_STORE_S)(key_id=key_id))
-    if response is None:  # such a service has neither WAL files nor a mirror
-        return outcomes, 0, 0
+    response = await session.storage.rewrap_wal_files.within(_WHOLE_STORE_S)(key_id=key_id)
     return outcomes, response.rewrapped, response.mirror_objects
 
 
 async def rewrap_trash(session: Session, key_id: str) -> int:
     """Rewraps the segments in the trash, and returns their number. Call it after `rewrap_key`, since segments move there."""
-    storage = await _newest_replica(session)
-    response = await if_supported(storage.rewrap_trash.within(_WHOLE_STORE_S)(key_id=key_id))
-    return response.rewrapped if response else 0
-
-
-async def _newest_replica(session: Session) -> Storage:
-    """Chooses the newest storage replica. During an upgrade, an older one would overlook the mirror objects and the trash of a newer one."""
-    ranks = {}
-    for storage in session.storage_replicas:
-        found = await storage.get_capabilities()
-        ranks[storage] = (found.has_trash, found.knows_mirror_keys)
-    return max(ranks, key=ranks.__getitem__)
+    response = await session.storage.rewrap_trash.within(_WHOLE_STORE_S)(key_id=key_id)
+    return response.rewrapped
 
 
 async def _active_keys(session: Session) -> tuple[set[str], list[str]]:
@@ -178,12 +159,7 @@ async def _active_keys(session: Session) -> tuple[set[str], list[str]]:
 
 async def _active_key(storage: Storage) -> str:
     """Returns an empty string for a replica that does not encrypt."""
-    response = await storage.get_capabilities()
-    if not response.active_key_id and response.encryption != "none":
-        raise storage.located(
-            PreconditionError("this version does not report its active key; upgrade it")
-        )
-    return str(response.active_key_id)
+    return (await storage.get_capabilities()).active_key_id
 
 
 async def _other_replicas(session: Session, named: Sequence[Storage]) -> list[Replica]:

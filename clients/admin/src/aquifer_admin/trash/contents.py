@@ -10,7 +10,7 @@ from aquifer.storage.v1.segment_trash_service_pb2 import TrashedSegments
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 from aquifer_core.cluster_metadata.trash import TrashReason
 from aquifer_core.config.topic import diskless_mode
-from aquifer_core.errors import AquiferError, PreconditionError, RemoteResourceNotFoundError
+from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments, shell_word
@@ -19,7 +19,6 @@ from aquifer_admin.cluster.lookup import partitions_of
 from aquifer_admin.output.values import as_time, counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata, Snapshot
-from aquifer_admin.services.peer import is_unsupported
 from aquifer_admin.trash.in_place import Starts, describe_leaders, read_starts
 
 _T = TypeVar("_T", "DeletedTopic", "DeletedSegments")
@@ -134,21 +133,12 @@ async def read_trash(session: Session, name: str = "") -> Trash:
     """Returns the trash of the topics with a name, or of all.
 
     The store's trash is read last, because records move there. One that moves meanwhile is listed twice, and never missed.
-
-    Raises:
-        PreconditionError: A service predates the trash.
     """
-    try:
-        state = await session.metadata.describe_trash()
-        topics = await read_deleted_topics(session.metadata, name)
-        snapshot = await session.metadata.snapshot()
-        starts = await read_starts(session, snapshot, name)
-        pages = await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name)
-    except AquiferError as error:
-        if is_unsupported(error):
-            cause = "a service predates the trash; upgrade the metadata and storage services"
-            raise PreconditionError(cause) from error
-        raise
+    state = await session.metadata.describe_trash()
+    topics = await read_deleted_topics(session.metadata, name)
+    snapshot = await session.metadata.snapshot()
+    starts = await read_starts(session, snapshot, name)
+    pages = await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name)
     topics = await _with_logs(session, snapshot, topics)
     own = cluster_digest(state.cluster_id)
     kept = {(str(each.where.topic_id), each.where.partition): each for each in starts}

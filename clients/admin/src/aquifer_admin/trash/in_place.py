@@ -14,7 +14,6 @@ from aquifer_rpc.convert import tip_from_pb
 from aquifer_admin.cluster.logs import describe_logs
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata, Snapshot
-from aquifer_admin.services.peer import if_supported
 
 _LISTING_S: Final = 600.0
 
@@ -73,8 +72,8 @@ async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> l
 
 
 async def _read_recorded(metadata: Metadata, name: str) -> dict[TopicIdPartition, pb.KeptRecords]:
-    pages = await if_supported(metadata.list_kept_records.within(_LISTING_S)(topic=name))
-    return {tip_from_pb(row.partition): row for page in pages or () for row in page.partitions}
+    pages = await metadata.list_kept_records.within(_LISTING_S)(topic=name)
+    return {tip_from_pb(row.partition): row for page in pages for row in page.partitions}
 
 
 async def describe_leaders(

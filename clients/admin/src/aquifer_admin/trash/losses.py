@@ -33,7 +33,6 @@ from aquifer_admin.cluster.retention import Limit, read_topic_defaults, retentio
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
-from aquifer_admin.services.peer import if_supported
 from aquifer_admin.trash.contents import restore_command
 from aquifer_admin.trash.in_place import read_starts
 
@@ -225,10 +224,9 @@ async def records_keep_ms(session: Session, topic: TopicInfo) -> int:
 async def _keeping(
     session: Session, topic: TopicInfo, configs: Mapping[str, str]
 ) -> DescribeTrashResponse:
-    """Asks what the trash would keep of a topic with these configs. A service that cannot say promises nothing."""
+    """Asks what the trash would keep of a topic with these configs."""
     name, topic_id = topic.name, str(topic.topic_id)
-    asking = session.metadata.describe_trash(topic=name, topic_id=topic_id, configs=configs)
-    return await if_supported(asking) or DescribeTrashResponse()
+    return await session.metadata.describe_trash(topic=name, topic_id=topic_id, configs=configs)
 
 
 async def _earlier_deletions_text(

@@ -1,9 +1,9 @@
 """Asks the services for restores and erasures of deleted records, and waits for them."""
 
 from collections import defaultdict
-from collections.abc import Awaitable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.metadata.v1.trash_service_pb2 import Erasure, Restore, TrashRequest
 from aquifer_core.cluster_metadata.database_position import cluster_digest
@@ -22,11 +22,9 @@ from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import if_supported
 from aquifer_admin.trash import contents
 from aquifer_admin.trash.contents import DeletedSegments, DeletedTopic, Trash, read_trash
 
-_T = TypeVar("_T")
 _TOPICS_A_CALL: Final = 500
 _BELOW_LOG_START: Final = (
     *(TrashReason.RETENTION_TIME, TrashReason.RETENTION_SIZE),
@@ -40,7 +38,7 @@ async def await_arrivals(metadata: Metadata, name: str, topic_id: str | None) ->
 
     async def count() -> int:
         nonlocal until_ms
-        answer = await _new(metadata.count_arrivals(topic=name, begun_until_ms=until_ms))
+        answer = await metadata.count_arrivals(topic=name, begun_until_ms=until_ms)
         until_ms = answer.begun_until_ms
         return sum(count for key, count in answer.segments.items() if topic_id in (None, key))
 
@@ -53,8 +51,8 @@ async def list_requests(
     metadata: Metadata, name: str = "", *, with_finished: bool = False
 ) -> list[TrashRequest]:
     """Returns the requests about the topics with a name, or about all."""
-    listing = metadata.list_trash_requests(topic=name, with_finished=with_finished)
-    return [request for page in await if_supported(listing) or () for request in page.requests]
+    pages = await metadata.list_trash_requests(topic=name, with_finished=with_finished)
+    return [request for page in pages for request in page.requests]
 
 
 async def restore_records(
@@ -201,8 +199,8 @@ async def follow(
 
 
 async def _submit(session: Session, requests: Sequence[TrashRequest]) -> list[TrashRequest]:
-    await _new(session.storage.check_trash_requests(), "storage")
-    calls = (_new(session.metadata.submit_trash_request(request=each)) for each in requests)
+    await session.storage.check_trash_requests()
+    calls = (session.metadata.submit_trash_request(request=each) for each in requests)
     return [answer.request for answer in await in_parallel(calls)]
 
 
@@ -230,11 +228,3 @@ def _choose(
             f"the trash has segments of {whose} called {name!r}; choose among {named} with --topic-id"
         )
     return [row for row in rows if row.topic_id in ids]
-
-
-async def _new(call: Awaitable[_T], service: str = "metadata") -> _T:
-    """Awaits a call that release 0.6.0 lacks."""
-    if (answer := await if_supported(call)) is None:
-        cause = f"the {service} service is older than this command; upgrade it, or use the command of its release"
-        raise PreconditionError(cause)
-    return answer

@@ -129,18 +129,10 @@ async def promote_topics(
     )
     before = link_status(found)
     names = chosen_topics(before, topics or ())
-    report = found.report
     has_copies = any(row.state == "copying" for row in before.topics if row.topic in names)
     will_ask = is_interactive() and not yes
     if has_copies and not (fence or clients_stopped or force or dry_run or will_ask):
         raise InvalidRequestError(UNPROVEN)
-    is_current = (
-        report.watches_writers if fence or clients_stopped else report.has_checklist or force
-    )
-    if found.HasField("report") and not is_current:
-        raise InvalidRequestError(
-            f"the manager of link {name!r} is of an earlier release, which checks too little; finish the upgrade"
-        )
     promoter = Promoter(
         metadata,
         before,
