@@ -22,7 +22,10 @@ KEY = "ssl.key.password"
 def file(tmp_path, monkeypatch):
     monkeypatch.setenv("KAFKA_WORD", "hunter2")
     monkeypatch.setenv("OTHER_WORD", "hunter2")
-    (tmp_path / "words").write_text("key=old\nkey=hunter2\nnested=${env:x}\nlossy=hunter2\\d\n")
+    (tmp_path / "words").write_text(
+        "key=old\nkey=hunter2\nnested=${env:x}\nlossy=hunter2\\d\n"
+        'quoted="hunter2"\nnoted=hunter2 # new\nescaped=\\"a\\"\n'
+    )
     (tmp_path / "secret").write_text("hunter2\n")
 
     def write(text):
@@ -46,6 +49,7 @@ def read(request, file):
         ("${Files:FOLDER/words:key}", "hunter2"),
         ("a${dir:FOLDER:secret}b${env:KAFKA_WORD}", "ahunter2bhunter2"),
         ("${Files:FOLDER/words:nested}", "${env:x}"),
+        ("${Files:FOLDER/words:escaped}", '"a"'),
         ("${word}$1{a:b}", "${word}$1{a:b}"),
     ],
 )
@@ -65,7 +69,9 @@ def test_a_placeholder_is_replaced(read, written, value):
         ("${Files:FOLDER/../words:key}", "is outside"),
         ("${Files:FOLDER/none:key}", "cannot be read"),
         ("${Files:FOLDER/words:none}", "no such key"),
-        ("${Files:FOLDER/words:lossy}", "line 4 of the file would lose a backslash"),
+        ("${Files:FOLDER/words:lossy}", "line 4 of the file, .* would lose a backslash"),
+        ("${Files:FOLDER/words:quoted}", "line 5 of the file, .* is in quotes"),
+        ("${Files:FOLDER/words:noted}", "line 6 of the file, .* is followed by a comment"),
         ("${dir:FOLDER:../secret}", "not the name of a file"),
     ],
 )

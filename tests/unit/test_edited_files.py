@@ -5,6 +5,8 @@ import codecs
 
 import pytest
 from aquifer_broker.config.properties import load_broker_config
+from aquifer_broker.protocol.listener import key_stores
+from aquifer_broker.security.users import read_users
 from aquifer_core.config.text import parse_edited_json
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.offset_checkpoint import parse_offsets
@@ -101,6 +103,19 @@ def test_quotes_and_comments_never_become_a_credential(file, secret):
     with pytest.raises(InvalidConfigurationError, match="line 3: the value of aws_secret") as error:
         FileCredentials(file(CREDENTIALS.format(secret)))
     assert "hunter2" not in error.value.message
+
+
+@editors
+def test_password_of_a_key_store(file, save):
+    settings = {"aquifer.ssl.keystore.password.file": str(file(save("pä ss\n\n")))}
+    assert key_stores._store_password("keystore", settings.get) == "pä ss"
+
+
+@editors
+def test_a_password_keeps_its_code_points(file, save):
+    """Clients send a password as it was typed, so a decomposed accent must not be normalized."""
+    users = {"a": "пароль€", "b": "pa\u0308ss"}
+    assert read_users(file(save("".join(f"{a}={b}\n" for a, b in users.items())))) == users
 
 
 @pytest.mark.parametrize(("secret", "warnings"), [("a#b", 0), ('"a"', 1), ("a # b", 1), ("a\r", 1)])

@@ -61,6 +61,7 @@ def test_the_first_matching_certificate_name_decides(write, name, role):
         ("bob viewer token:secret", "16 to 1024"),
         (f"bob viewer sha256:{TOKEN}", "64 hex digits"),
         ("bob viewer cert:CN=bob,O=example", "without CN="),
+        ("bob viewer cert:Ju\u0308rgen", "no accent as a separate character"),
         ("bob viewer cert:bob // on call", "comments with #"),
         (f"alice operator token:{TOKEN}", "keep one"),
     ],

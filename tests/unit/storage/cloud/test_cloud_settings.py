@@ -34,7 +34,7 @@ def settings(backend, **changes):
             "has no TLS",
         ),
         ("gcs", {"anonymous": False, "credentials_file": "/none/key.json"}, "cannot be read"),
-        ("gcs", {"anonymous": False, "credentials_file": __file__}, "is neither"),
+        ("gcs", {"anonymous": False, "credentials_file": __file__}, "line 1: invalid JSON"),
         ("azure", {"account": ""}, "AZURE__ACCOUNT is"),
         ("azure", {"container": "Kafka_logs"}, "AZURE__CONTAINER"),
         ("azure", {"account_key": "hidden!"}, "not Base64"),

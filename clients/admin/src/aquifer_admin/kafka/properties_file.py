@@ -51,4 +51,4 @@ def _mistake(entry: KeyValue) -> str | None:
     # The value of a skipped key does not matter, unless a backslash makes it swallow the next line.
     if is_dotted and len(entry.source.splitlines()) == 1 and is_unknown(key.lower()):
         return None
-    return find_value_mistake(entry)
+    return find_value_mistake(key, entry)

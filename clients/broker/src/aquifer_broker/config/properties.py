@@ -99,4 +99,4 @@ def _find_mistake(entry: KeyValue) -> str | None:
         if is_known_key(intended):
             return f"key {key!a} would be ignored; start the line with {intended}="
         return None
-    return find_value_mistake(entry)
+    return find_value_mistake(key, entry)

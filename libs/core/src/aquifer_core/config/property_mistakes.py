@@ -16,8 +16,8 @@ _PATH_KEYS: Final = (".location", ".dir", ".dirs", ".file")
 _PATTERN_KEYS: Final = ("read.replica.topics", "principal.mapping.rules", "allowlist.pattern")
 
 
-def loses_backslash(key: str, entry: KeyValue) -> bool:
-    r"""Whether a backslash was meant as itself, if the entry's value is used for the property `key`.
+def _loses_backslash(key: str, source: str) -> bool:
+    r"""Whether a backslash was meant as itself.
 
     That is so before a letter or digit that starts no escape (`\d`), before any letter in a path (`C:\temp`), and
     before an operator in a pattern (`\.`).
@@ -26,21 +26,23 @@ def loses_backslash(key: str, entry: KeyValue) -> bool:
     operators = ".[](){}*+?|^$/" if key.endswith(_PATTERN_KEYS) else ""
     return any(
         (character.isalnum() and character not in escapes) or character in operators
-        for character in _ESCAPE.findall(entry.source)
+        for character in _ESCAPE.findall(source)
     )
 
 
-def find_value_mistake(entry: KeyValue) -> str | None:
-    """Describes a lost backslash, or quotes or a comment that would become part of the value. It never quotes the value."""
-    key = entry.key
-    if loses_backslash(key.lower(), entry) or re.search("[\ud800-\udfff]", entry.value):
-        return rf"the value of {key} would lose a backslash; write it as \\"
+def find_value_mistake(key: str, entry: KeyValue) -> str | None:
+    """Describes a lost backslash, or quotes or a comment that would become part of the value. It never quotes the value.
+
+    `key` is the property that gets the value. In a config provider's file, the entry has another key.
+    """
+    if _loses_backslash(key.lower(), entry.source) or re.search("[\ud800-\udfff]", entry.value):
+        return rf"the value of {entry.key} would lose a backslash; write it as \\"
     # An escaped character is deliberate, so it is hidden. JAAS has quotes and comments of its own.
     written = _ESCAPE.sub(lambda escape: "" if "\n" in escape[1] else "_", entry.source)
     mistake = find_quotes_or_comment(_KEY.sub("", written, count=1))
     if mistake and not key.lower().endswith("sasl.jaas.config"):
         return (
-            f"the value of {key} {mistake}, which would become part of it; remove the quotes or"
+            f"the value of {entry.key} {mistake}, which would become part of it; remove the quotes or"
             " comment, or put a backslash before a character that belongs to the value"
         )
     return None

@@ -120,6 +120,7 @@ def _credential(kind: str, value: str) -> str | re.Pattern[str]:
         return value.lower()
     if not _CERTIFICATE_NAME.fullmatch(value) or value.count("*") > 1:
         raise ValueError(
-            "cert: takes one common name or subject alternative name, without CN= and with at most one *"
+            "cert: takes one common name or subject alternative name, without CN= and with at most one *;"
+            " it may have letters, digits, plain spaces and _.:/@'()+~%-, but no accent as a separate character"
         )
     return re.compile("[^./]+".join(map(re.escape, value.split("*"))))

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from aquifer_core.config.property_mistakes import loses_backslash
+from aquifer_core.config.property_mistakes import find_value_mistake
 from aquifer_core.config.text import decode_edited_text
 from aquifer_core.formats.log_dir.properties import iter_properties
 from aquifer_core.properties import refused
@@ -119,6 +119,6 @@ def _entry_of(file: Path, name: str, key: str) -> str:
     if not entries:
         raise ValueError("the file has no such key; add it")
     line, entry = entries[-1]
-    if loses_backslash(key, entry):
-        raise ValueError(rf"line {line} of the file would lose a backslash; write it as \\")
+    if mistake := find_value_mistake(key, entry):
+        raise ValueError(f"in line {line} of the file, {mistake}")
     return entry.value

@@ -79,7 +79,8 @@ def _store_password(store: str, value: Callable[[str], Any]) -> str:
     if value(f"ssl.{store}.password"):
         raise _invalid(f"both ssl.{store}.password and {key} are set; remove one")
     try:
-        return decode_edited_text(Path(file).read_bytes()).rstrip("\n")
+        # The password is trimmed, as in a property.
+        return decode_edited_text(Path(file).read_bytes()).strip()
     except NotUtf8Error as error:
         raise _invalid(f"{key}={file}: {error}") from None
     except (OSError, ValueError):

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from aquifer_core.config.text import NotUtf8Error, parse_edited_json
+from aquifer_core.config.text import parse_edited_json
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from google.api_core.exceptions import GoogleAPICallError
@@ -239,7 +239,7 @@ def _credentials(options: GcsOptions) -> Any:
 def _file_credentials(path: Path) -> Any:
     """Reads a credentials file. Errors never quote its content."""
     try:
-        info = parse_edited_json(path.read_bytes())
+        info = _document(path)
         if info["type"] == "external_account":
             # Impersonating a service account needs the wider scope.
             scopes = ["https://www.googleapis.com/auth/cloud-platform"]
@@ -247,8 +247,6 @@ def _file_credentials(path: Path) -> Any:
         return ServiceAccountCredentials.from_service_account_info(info, scopes=_SCOPES)
     except OSError as error:
         problem = f"cannot be read: {error.strerror}"
-    except NotUtf8Error as error:
-        raise InvalidConfigurationError(f"{path}: {error}") from None
     except (GoogleAuthError, ValueError, KeyError, TypeError, AttributeError):
         problem = (
             "is neither a service account's key nor a configuration of workload identity federation"
@@ -256,6 +254,15 @@ def _file_credentials(path: Path) -> Any:
     raise InvalidConfigurationError(
         f"{path} {problem}; correct AQUIFER_STORAGE_GCS__CREDENTIALS_FILE, or remove it"
     )
+
+
+def _document(path: Path) -> Any:
+    try:
+        return parse_edited_json(path.read_bytes())
+    except ValueError as error:
+        raise InvalidConfigurationError(
+            f"{path} of AQUIFER_STORAGE_GCS__CREDENTIALS_FILE: {error}"
+        ) from None
 
 
 def _confirm(key: str, stored: str | None, sent: str) -> None:
