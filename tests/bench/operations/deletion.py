@@ -16,7 +16,6 @@ import builders
 import psycopg
 from aquifer.metadata.v1.trash_service_pb2 import ReleaseDeletedTopicsRequest
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
-from aquifer.storage.v1.segment_trash_service_pb2 import EmptyTrashRequest
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceStub
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManager
@@ -35,6 +34,7 @@ from confluent_kafka import TopicCollection
 from confluent_kafka.admin import AdminClient, NewTopic
 from contract.remote_log_metadata.steps import brought_to
 from fixtures.polling import eventually
+from fixtures.storage.erasure import erase_from_trash
 
 _DEADLINE_S = 300
 _IDLE_S = 2
@@ -70,7 +70,7 @@ async def measure():
             if shape == "long":
                 await trial.measure_idle_work()
             for name, topic_id in zip(names, topic_ids, strict=True):
-                figures = await trial.delete(name, topic_id, size[0] * size[1])
+                figures = await trial.delete(name, topic_id, size[0], size[0] * size[1])
                 if shape != _WARM_UP:
                     yield figures
 
@@ -121,7 +121,7 @@ class _Trial(AsyncExitStack):
             for process, used_s in self._cpu_s().items()
         }
 
-    async def delete(self, name, topic_id, segments):
+    async def delete(self, name, topic_id, partitions, segments):
         """Deletes a topic until no object is left, and returns the figures."""
         assert await self._listed(topic_id) == segments
         figures, is_kafka = {}, name.startswith("kafka")
@@ -138,10 +138,11 @@ class _Trial(AsyncExitStack):
                 while await self._listed(topic_id):  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
         if name.endswith("to_trash"):
-            empty = EmptyTrashRequest(topic_id=str(topic_id), deleted_until_ms=2**62)
             async with self._timed(figures, name.replace("to_trash", "from_trash"), segments):
-                erased = await call_unary(self._trash.EmptyTrash, empty, deadline_s=_DEADLINE_S)
-            assert erased.segments == segments
+                erased = await erase_from_trash(
+                    self._topics, self._trash, name, topic_id, partitions=partitions
+                )
+            assert erased == segments
         assert not await asyncio.to_thread(self._stack.object_sizes, f"{name}-")
         return figures
 

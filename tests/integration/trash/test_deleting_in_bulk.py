@@ -9,11 +9,11 @@ from types import SimpleNamespace
 
 import builders
 import pytest
-from aquifer.storage.v1.segment_trash_service_pb2 import EmptyTrashRequest
+from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManager
 from aquifer_core.capabilities.bulk_deletion import DeletionStep
-from aquifer_core.errors import AquiferError, InternalError, InvalidRequestError
+from aquifer_core.errors import AquiferError, InternalError
 from aquifer_core.ports import RetentionCandidate, RetentionReason
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
@@ -26,7 +26,6 @@ from aquifer_metadata.servicer.remote_log_metadata_servicer import RemoteLogMeta
 from aquifer_metadata.servicer.trash_servicer import TrashServicer
 from aquifer_metadata.settings import RemoteLogSettings
 from aquifer_rpc.channel import connect
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.app import running_server as running_storage
@@ -35,6 +34,7 @@ from contract.remote_log_metadata.steps import DELETING, MARKED, brought_to, lis
 from fixtures.manager.telemetry import NoTelemetry
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
+from fixtures.storage.erasure import erase_from_trash
 
 pytestmark = pytest.mark.wide
 
@@ -99,6 +99,7 @@ class World:
             "deletion_stalled_after_s": stalled_after_s,
         }
         server = await enter(running_storage(StorageSettings(s3=s3, grpc=GRPC, metadata=link)))
+        self.trash_requests = TrashServiceStub(await enter(connect(address)))
         self.trash = SegmentTrashServiceStub(await enter(connect(f"127.0.0.1:{server.port}")))
         self.metadata, self.storage = GrpcRemoteLogMetadataManager(), GrpcRemoteStorageManager()
         for client, endpoint in (
@@ -201,12 +202,17 @@ async def test_storage_takes_what_kafka_marked_through_the_trash_with_few_reques
     assert requests["GetDisposals"] <= SEGMENTS // 2
     assert requests["other"] == 2 * SEGMENTS
     assert requests["delete"] <= SEGMENTS // 2
-    request = EmptyTrashRequest(cluster_digest="0" * 16, below_offsets={0: 1})
-    with pytest.raises(InvalidRequestError, match="offsets belong to one topic"):
-        await call_unary(world.trash.EmptyTrash, request)
     requests.clear()
-    request = EmptyTrashRequest(topic_id=str(world.partition.topic_id), deleted_until_ms=2**62)
-    assert (await call_unary(world.trash.EmptyTrash, request)).segments == SEGMENTS
+    assert (
+        await erase_from_trash(
+            world.trash_requests,
+            world.trash,
+            world.partition.topic,
+            world.partition.topic_id,
+            partitions=1,
+        )
+        == SEGMENTS
+    )
     assert await world.keys() == set()
     assert requests["other"] <= SEGMENTS + 2
     assert requests["delete"] <= 2 * SEGMENTS, "one by one, each segment takes four"

@@ -71,7 +71,7 @@ class Store:
         return made
 
     async def totals(self, topic):
-        servicer = SegmentTrashServicer(self.process(), self.entries, None, None)
+        servicer = SegmentTrashServicer(self.process(), self.entries)
         pages = servicer.ListTrash(ListTrashRequest(topic=topic), None)
         return [each async for page in pages for each in page.entries]
 

@@ -71,8 +71,6 @@ _SERVICES: Final = {
     },
     "aquifer.storage.v1.SegmentTrashService": {
         "ListTrash": Rule(_OPERATOR | _VIEWER),
-        "RestoreSegments": Rule(_OPERATOR, audited=True),
-        "EmptyTrash": Rule(_OPERATOR, audited=True),
         "RewrapTrash": Rule(_OPERATOR, audited=True),
         "CheckTrashRequests": Rule(_MANAGER | _OPERATOR),
     },

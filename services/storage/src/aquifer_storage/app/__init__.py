@@ -351,7 +351,7 @@ async def _serve_trash(
         requests = TrashRequests(source, work.carry_out, settings.metadata.interval_s)
         stack.push_async_callback(requests.close)
         wake = (await stack.enter_async_context(requests.loop)).wake
-    servicer = SegmentTrashServicer(work.storage, work.entries, work.purge, work.restore, wake)
+    servicer = SegmentTrashServicer(work.storage, work.entries, wake)
     server.add(add_SegmentTrashServiceServicer_to_server, servicer)
 
 

@@ -244,7 +244,7 @@ class CopyLogSegmentDataRequest(_message.Message):
 
     @_builtins.property
     def whole(self) -> Global___WholeCopy:
-        """The only message of a small copy. A release before 0.7.0 refuses it, and has then stored nothing."""
+        """The only message of a small copy."""
 
     def __init__(
         self,
@@ -564,7 +564,7 @@ class DeleteRemainsRequest(_message.Message):
     SUPERSEDED_FIELD_NUMBER: _builtins.int
     superseded: _builtins.bool
     """The partition is live and compacted. Only data without a manifest is erased, if no copy of it is running and other segments
-    have its offsets. An older service erases nothing of a live partition.
+    have its offsets.
     """
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
@@ -761,7 +761,7 @@ class ListStoredSegmentsRequest(_message.Message):
     prefix: _builtins.str
     """Narrows the listing to object keys that begin with this, after the store's own prefix; empty: all."""
     in_bulk: _builtins.bool
-    """For a rebuild: read many manifests at a time, and send them in `batch`. Release 0.4.0 and earlier ignore it."""
+    """For a rebuild: read many manifests at a time, and send them in `batch`."""
     def __init__(
         self,
         *,

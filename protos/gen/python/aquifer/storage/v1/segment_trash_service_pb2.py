@@ -23,44 +23,29 @@ _sym_db = _symbol_database.Default()
 
 
 from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
-from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.aquifer/storage/v1/segment_trash_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"\x1b\n\x19\x43heckTrashRequestsRequest\"\x1c\n\x1a\x43heckTrashRequestsResponse\"!\n\x10ListTrashRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\x9e\x02\n\x0fTrashedSegments\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x16\n\x0e\x63luster_digest\x18\x03 \x01(\t\x12\x10\n\x08segments\x18\x04 \x01(\x03\x12\x14\n\x0cstored_bytes\x18\x05 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x06 \x01(\x03\x12\x12\n\nend_offset\x18\x07 \x01(\x03\x12\x0f\n\x07offsets\x18\x08 \x01(\x03\x12\x18\n\x10\x66irst_deleted_ms\x18\t \x01(\x03\x12\x17\n\x0flast_deleted_ms\x18\n \x01(\x03\x12\x15\n\rkept_until_ms\x18\x0b \x01(\x03\"I\n\x11ListTrashResponse\x12\x34\n\x07\x65ntries\x18\x01 \x03(\x0b\x32#.aquifer.storage.v1.TrashedSegments\"\xe9\x01\n\x16RestoreSegmentsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x0f\n\x07reasons\x18\x03 \x03(\t\x12\x14\n\x0ctarget_topic\x18\x04 \x01(\t\x12\x17\n\x0ftarget_topic_id\x18\x05 \x01(\t\x12\x12\n\ncluster_id\x18\x06 \x01(\t\x12\x10\n\x08\x65xternal\x18\x07 \x01(\x08\x12.\n\x05parts\x18\x08 \x03(\x0b\x32\x1f.aquifer.storage.v1.DeletedPart\x12\x18\n\x10kafka_cluster_id\x18\t \x01(\t\"f\n\x0b\x44\x65letedPart\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x18\n\x10log_start_offset\x18\x02 \x01(\x03\"_\n\x17RestoreSegmentsResponse\x12\x32\n\x08segments\x18\x01 \x03(\x0b\x32 .aquifer.common.v1.StoredSegment\x12\x10\n\x08\x66\x61ilures\x18\x02 \x03(\t\"\xeb\x01\n\x11\x45mptyTrashRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x16\n\x0e\x63luster_digest\x18\x03 \x01(\t\x12\x18\n\x10\x64\x65leted_until_ms\x18\x04 \x01(\x03\x12N\n\rbelow_offsets\x18\x05 \x03(\x0b\x32\x37.aquifer.storage.v1.EmptyTrashRequest.BelowOffsetsEntry\x1a\x33\n\x11\x42\x65lowOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"<\n\x12\x45mptyTrashResponse\x12\x10\n\x08segments\x18\x01 \x01(\x03\x12\x14\n\x0cstored_bytes\x18\x02 \x01(\x03\"$\n\x12RewrapTrashRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"(\n\x13RewrapTrashResponse\x12\x11\n\trewrapped\x18\x01 \x01(\x03\x32\x91\x04\n\x13SegmentTrashService\x12Z\n\tListTrash\x12$.aquifer.storage.v1.ListTrashRequest\x1a%.aquifer.storage.v1.ListTrashResponse0\x01\x12l\n\x0fRestoreSegments\x12*.aquifer.storage.v1.RestoreSegmentsRequest\x1a+.aquifer.storage.v1.RestoreSegmentsResponse0\x01\x12[\n\nEmptyTrash\x12%.aquifer.storage.v1.EmptyTrashRequest\x1a&.aquifer.storage.v1.EmptyTrashResponse\x12^\n\x0bRewrapTrash\x12&.aquifer.storage.v1.RewrapTrashRequest\x1a\'.aquifer.storage.v1.RewrapTrashResponse\x12s\n\x12\x43heckTrashRequests\x12-.aquifer.storage.v1.CheckTrashRequestsRequest\x1a..aquifer.storage.v1.CheckTrashRequestsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.aquifer/storage/v1/segment_trash_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\"\x1b\n\x19\x43heckTrashRequestsRequest\"\x1c\n\x1a\x43heckTrashRequestsResponse\"!\n\x10ListTrashRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\x9e\x02\n\x0fTrashedSegments\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x16\n\x0e\x63luster_digest\x18\x03 \x01(\t\x12\x10\n\x08segments\x18\x04 \x01(\x03\x12\x14\n\x0cstored_bytes\x18\x05 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x06 \x01(\x03\x12\x12\n\nend_offset\x18\x07 \x01(\x03\x12\x0f\n\x07offsets\x18\x08 \x01(\x03\x12\x18\n\x10\x66irst_deleted_ms\x18\t \x01(\x03\x12\x17\n\x0flast_deleted_ms\x18\n \x01(\x03\x12\x15\n\rkept_until_ms\x18\x0b \x01(\x03\"I\n\x11ListTrashResponse\x12\x34\n\x07\x65ntries\x18\x01 \x03(\x0b\x32#.aquifer.storage.v1.TrashedSegments\"$\n\x12RewrapTrashRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"(\n\x13RewrapTrashResponse\x12\x11\n\trewrapped\x18\x01 \x01(\x03\x32\xc6\x02\n\x13SegmentTrashService\x12Z\n\tListTrash\x12$.aquifer.storage.v1.ListTrashRequest\x1a%.aquifer.storage.v1.ListTrashResponse0\x01\x12^\n\x0bRewrapTrash\x12&.aquifer.storage.v1.RewrapTrashRequest\x1a\'.aquifer.storage.v1.RewrapTrashResponse\x12s\n\x12\x43heckTrashRequests\x12-.aquifer.storage.v1.CheckTrashRequestsRequest\x1a..aquifer.storage.v1.CheckTrashRequestsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.storage.v1.segment_trash_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_EMPTYTRASHREQUEST_BELOWOFFSETSENTRY']._loaded_options = None
-  _globals['_EMPTYTRASHREQUEST_BELOWOFFSETSENTRY']._serialized_options = b'8\001'
-  _globals['_CHECKTRASHREQUESTSREQUEST']._serialized_start=138
-  _globals['_CHECKTRASHREQUESTSREQUEST']._serialized_end=165
-  _globals['_CHECKTRASHREQUESTSRESPONSE']._serialized_start=167
-  _globals['_CHECKTRASHREQUESTSRESPONSE']._serialized_end=195
-  _globals['_LISTTRASHREQUEST']._serialized_start=197
-  _globals['_LISTTRASHREQUEST']._serialized_end=230
-  _globals['_TRASHEDSEGMENTS']._serialized_start=233
-  _globals['_TRASHEDSEGMENTS']._serialized_end=519
-  _globals['_LISTTRASHRESPONSE']._serialized_start=521
-  _globals['_LISTTRASHRESPONSE']._serialized_end=594
-  _globals['_RESTORESEGMENTSREQUEST']._serialized_start=597
-  _globals['_RESTORESEGMENTSREQUEST']._serialized_end=830
-  _globals['_DELETEDPART']._serialized_start=832
-  _globals['_DELETEDPART']._serialized_end=934
-  _globals['_RESTORESEGMENTSRESPONSE']._serialized_start=936
-  _globals['_RESTORESEGMENTSRESPONSE']._serialized_end=1031
-  _globals['_EMPTYTRASHREQUEST']._serialized_start=1034
-  _globals['_EMPTYTRASHREQUEST']._serialized_end=1269
-  _globals['_EMPTYTRASHREQUEST_BELOWOFFSETSENTRY']._serialized_start=1218
-  _globals['_EMPTYTRASHREQUEST_BELOWOFFSETSENTRY']._serialized_end=1269
-  _globals['_EMPTYTRASHRESPONSE']._serialized_start=1271
-  _globals['_EMPTYTRASHRESPONSE']._serialized_end=1331
-  _globals['_REWRAPTRASHREQUEST']._serialized_start=1333
-  _globals['_REWRAPTRASHREQUEST']._serialized_end=1369
-  _globals['_REWRAPTRASHRESPONSE']._serialized_start=1371
-  _globals['_REWRAPTRASHRESPONSE']._serialized_end=1411
-  _globals['_SEGMENTTRASHSERVICE']._serialized_start=1414
-  _globals['_SEGMENTTRASHSERVICE']._serialized_end=1943
+  _globals['_CHECKTRASHREQUESTSREQUEST']._serialized_start=105
+  _globals['_CHECKTRASHREQUESTSREQUEST']._serialized_end=132
+  _globals['_CHECKTRASHREQUESTSRESPONSE']._serialized_start=134
+  _globals['_CHECKTRASHREQUESTSRESPONSE']._serialized_end=162
+  _globals['_LISTTRASHREQUEST']._serialized_start=164
+  _globals['_LISTTRASHREQUEST']._serialized_end=197
+  _globals['_TRASHEDSEGMENTS']._serialized_start=200
+  _globals['_TRASHEDSEGMENTS']._serialized_end=486
+  _globals['_LISTTRASHRESPONSE']._serialized_start=488
+  _globals['_LISTTRASHRESPONSE']._serialized_end=561
+  _globals['_REWRAPTRASHREQUEST']._serialized_start=563
+  _globals['_REWRAPTRASHREQUEST']._serialized_end=599
+  _globals['_REWRAPTRASHRESPONSE']._serialized_start=601
+  _globals['_REWRAPTRASHRESPONSE']._serialized_end=641
+  _globals['_SEGMENTTRASHSERVICE']._serialized_start=644
+  _globals['_SEGMENTTRASHSERVICE']._serialized_end=970
 # @@protoc_insertion_point(module_scope)

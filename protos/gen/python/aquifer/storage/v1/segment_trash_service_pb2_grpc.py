@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class SegmentTrashServiceStub:
-    """Lists, restores and erases the segments that `DeleteLogSegmentData` has moved to the trash.
+    """Lists the segments that `DeleteLogSegmentData` has moved to the trash. `aquifer.metadata.v1.TrashService` takes the requests to
+    restore and erase them.
 
     Every RPC is safe to retry, and may return the errors that are common to `RemoteStorageService`, and
     `FAILED_PRECONDITION` (STORE_MISMATCH) if it would change a store that is not the one that metadata describes.
@@ -43,16 +44,6 @@ class SegmentTrashServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.ListTrashRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.ListTrashResponse.FromString,
                 _registered_method=True)
-        self.RestoreSegments = channel.unary_stream(
-                '/aquifer.storage.v1.SegmentTrashService/RestoreSegments',
-                request_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RestoreSegmentsRequest.SerializeToString,
-                response_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RestoreSegmentsResponse.FromString,
-                _registered_method=True)
-        self.EmptyTrash = channel.unary_unary(
-                '/aquifer.storage.v1.SegmentTrashService/EmptyTrash',
-                request_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.EmptyTrashRequest.SerializeToString,
-                response_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.EmptyTrashResponse.FromString,
-                _registered_method=True)
         self.RewrapTrash = channel.unary_unary(
                 '/aquifer.storage.v1.SegmentTrashService/RewrapTrash',
                 request_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RewrapTrashRequest.SerializeToString,
@@ -66,7 +57,8 @@ class SegmentTrashServiceStub:
 
 
 class SegmentTrashServiceServicer:
-    """Lists, restores and erases the segments that `DeleteLogSegmentData` has moved to the trash.
+    """Lists the segments that `DeleteLogSegmentData` has moved to the trash. `aquifer.metadata.v1.TrashService` takes the requests to
+    restore and erase them.
 
     Every RPC is safe to retry, and may return the errors that are common to `RemoteStorageService`, and
     `FAILED_PRECONDITION` (STORE_MISMATCH) if it would change a store that is not the one that metadata describes.
@@ -74,25 +66,6 @@ class SegmentTrashServiceServicer:
 
     def ListTrash(self, request, context):
         """Totals the segments in the trash by partition, reason and cluster. It reads only the names of objects.
-
-        Errors: only the common ones.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def RestoreSegments(self, request, context):
-        """Takes a topic's segments out of the trash and gives them to another topic, under new segment ids. Only manifests are written.
-        The stream has every segment of the target, including those of an earlier call that was interrupted.
-
-        Errors: only the common ones.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def EmptyTrash(self, request, context):
-        """Erases segments before their time.
 
         Errors: only the common ones.
         """
@@ -128,16 +101,6 @@ def add_SegmentTrashServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.ListTrashRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.ListTrashResponse.SerializeToString,
             ),
-            'RestoreSegments': grpc.unary_stream_rpc_method_handler(
-                    servicer.RestoreSegments,
-                    request_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RestoreSegmentsRequest.FromString,
-                    response_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RestoreSegmentsResponse.SerializeToString,
-            ),
-            'EmptyTrash': grpc.unary_unary_rpc_method_handler(
-                    servicer.EmptyTrash,
-                    request_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.EmptyTrashRequest.FromString,
-                    response_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.EmptyTrashResponse.SerializeToString,
-            ),
             'RewrapTrash': grpc.unary_unary_rpc_method_handler(
                     servicer.RewrapTrash,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RewrapTrashRequest.FromString,
@@ -157,7 +120,8 @@ def add_SegmentTrashServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class SegmentTrashService:
-    """Lists, restores and erases the segments that `DeleteLogSegmentData` has moved to the trash.
+    """Lists the segments that `DeleteLogSegmentData` has moved to the trash. `aquifer.metadata.v1.TrashService` takes the requests to
+    restore and erase them.
 
     Every RPC is safe to retry, and may return the errors that are common to `RemoteStorageService`, and
     `FAILED_PRECONDITION` (STORE_MISMATCH) if it would change a store that is not the one that metadata describes.
@@ -180,60 +144,6 @@ class SegmentTrashService:
             '/aquifer.storage.v1.SegmentTrashService/ListTrash',
             aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.ListTrashRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.ListTrashResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def RestoreSegments(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_stream(
-            request,
-            target,
-            '/aquifer.storage.v1.SegmentTrashService/RestoreSegments',
-            aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RestoreSegmentsRequest.SerializeToString,
-            aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RestoreSegmentsResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def EmptyTrash(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/aquifer.storage.v1.SegmentTrashService/EmptyTrash',
-            aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.EmptyTrashRequest.SerializeToString,
-            aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.EmptyTrashResponse.FromString,
             options,
             channel_credentials,
             insecure,

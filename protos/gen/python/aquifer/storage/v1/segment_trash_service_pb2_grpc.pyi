@@ -27,7 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class SegmentTrashServiceStub:
-    """Lists, restores and erases the segments that `DeleteLogSegmentData` has moved to the trash.
+    """Lists the segments that `DeleteLogSegmentData` has moved to the trash. `aquifer.metadata.v1.TrashService` takes the requests to
+    restore and erase them.
 
     Every RPC is safe to retry, and may return the errors that are common to `RemoteStorageService`, and
     `FAILED_PRECONDITION` (STORE_MISMATCH) if it would change a store that is not the one that metadata describes.
@@ -39,17 +40,6 @@ class SegmentTrashServiceStub:
     def __new__(cls, channel: _aio.Channel) -> SegmentTrashServiceAsyncStub: ...
     ListTrash: _grpc.UnaryStreamMultiCallable[_segment_trash_service_pb2.ListTrashRequest, _segment_trash_service_pb2.ListTrashResponse]
     """Totals the segments in the trash by partition, reason and cluster. It reads only the names of objects.
-
-    Errors: only the common ones.
-    """
-    RestoreSegments: _grpc.UnaryStreamMultiCallable[_segment_trash_service_pb2.RestoreSegmentsRequest, _segment_trash_service_pb2.RestoreSegmentsResponse]
-    """Takes a topic's segments out of the trash and gives them to another topic, under new segment ids. Only manifests are written.
-    The stream has every segment of the target, including those of an earlier call that was interrupted.
-
-    Errors: only the common ones.
-    """
-    EmptyTrash: _grpc.UnaryUnaryMultiCallable[_segment_trash_service_pb2.EmptyTrashRequest, _segment_trash_service_pb2.EmptyTrashResponse]
-    """Erases segments before their time.
 
     Errors: only the common ones.
     """
@@ -68,7 +58,8 @@ class SegmentTrashServiceStub:
 
 @_typing.type_check_only
 class SegmentTrashServiceAsyncStub(SegmentTrashServiceStub):
-    """Lists, restores and erases the segments that `DeleteLogSegmentData` has moved to the trash.
+    """Lists the segments that `DeleteLogSegmentData` has moved to the trash. `aquifer.metadata.v1.TrashService` takes the requests to
+    restore and erase them.
 
     Every RPC is safe to retry, and may return the errors that are common to `RemoteStorageService`, and
     `FAILED_PRECONDITION` (STORE_MISMATCH) if it would change a store that is not the one that metadata describes.
@@ -77,17 +68,6 @@ class SegmentTrashServiceAsyncStub(SegmentTrashServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     ListTrash: _aio.UnaryStreamMultiCallable[_segment_trash_service_pb2.ListTrashRequest, _segment_trash_service_pb2.ListTrashResponse]  # type: ignore[assignment]
     """Totals the segments in the trash by partition, reason and cluster. It reads only the names of objects.
-
-    Errors: only the common ones.
-    """
-    RestoreSegments: _aio.UnaryStreamMultiCallable[_segment_trash_service_pb2.RestoreSegmentsRequest, _segment_trash_service_pb2.RestoreSegmentsResponse]  # type: ignore[assignment]
-    """Takes a topic's segments out of the trash and gives them to another topic, under new segment ids. Only manifests are written.
-    The stream has every segment of the target, including those of an earlier call that was interrupted.
-
-    Errors: only the common ones.
-    """
-    EmptyTrash: _aio.UnaryUnaryMultiCallable[_segment_trash_service_pb2.EmptyTrashRequest, _segment_trash_service_pb2.EmptyTrashResponse]  # type: ignore[assignment]
-    """Erases segments before their time.
 
     Errors: only the common ones.
     """
@@ -105,7 +85,8 @@ class SegmentTrashServiceAsyncStub(SegmentTrashServiceStub):
     """
 
 class SegmentTrashServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Lists, restores and erases the segments that `DeleteLogSegmentData` has moved to the trash.
+    """Lists the segments that `DeleteLogSegmentData` has moved to the trash. `aquifer.metadata.v1.TrashService` takes the requests to
+    restore and erase them.
 
     Every RPC is safe to retry, and may return the errors that are common to `RemoteStorageService`, and
     `FAILED_PRECONDITION` (STORE_MISMATCH) if it would change a store that is not the one that metadata describes.
@@ -118,29 +99,6 @@ class SegmentTrashServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_segment_trash_service_pb2.ListTrashResponse], _abc.AsyncIterator[_segment_trash_service_pb2.ListTrashResponse]]:
         """Totals the segments in the trash by partition, reason and cluster. It reads only the names of objects.
-
-        Errors: only the common ones.
-        """
-
-    @_abc_1.abstractmethod
-    def RestoreSegments(
-        self,
-        request: _segment_trash_service_pb2.RestoreSegmentsRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_abc.Iterator[_segment_trash_service_pb2.RestoreSegmentsResponse], _abc.AsyncIterator[_segment_trash_service_pb2.RestoreSegmentsResponse]]:
-        """Takes a topic's segments out of the trash and gives them to another topic, under new segment ids. Only manifests are written.
-        The stream has every segment of the target, including those of an earlier call that was interrupted.
-
-        Errors: only the common ones.
-        """
-
-    @_abc_1.abstractmethod
-    def EmptyTrash(
-        self,
-        request: _segment_trash_service_pb2.EmptyTrashRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_segment_trash_service_pb2.EmptyTrashResponse, _abc.Awaitable[_segment_trash_service_pb2.EmptyTrashResponse]]:
-        """Erases segments before their time.
 
         Errors: only the common ones.
         """

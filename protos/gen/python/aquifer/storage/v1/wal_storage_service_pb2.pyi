@@ -98,7 +98,7 @@ class PutWalFileRequest(_message.Message):
     crc32c: _builtins.int
     """CRC-32C of `data` or `content`."""
     content: _builtins.bytes
-    """All of the file's data, beside `header`. A service before 0.6.0 refuses such a file as too short."""
+    """All of the file's data, beside `header`."""
     @_builtins.property
     def header(self) -> Global___WalFileHeader:
         """The file."""
@@ -212,7 +212,7 @@ class ScanWalFilesRequest(_message.Message):
     cluster_id: _builtins.str
     """Cluster id."""
     in_pages: _builtins.bool
-    """Asks for `files` instead of `file`. A service before 0.6.0 ignores it."""
+    """Asks for `files` instead of `file`."""
     def __init__(
         self,
         *,

@@ -44,7 +44,15 @@ _Read = tuple[TrashEntry, Manifest | str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restoration:
-    """A request to restore segments; see `RestoreSegmentsRequest`. It leaves the entries for which `is_spared` is true."""
+    """Which segments of a topic go to which target.
+
+    Attributes:
+        reasons: Only segments that were deleted for one of these are restored; empty for all.
+        cluster_id: That of the database that will record the segments.
+        external: The target is for read replicas of Apache Kafka, and no topic of broker nodes.
+        kafka_cluster_id: With `external`, the id of that Apache Kafka cluster. The manifests keep it for a rebuild.
+        is_spared: Chooses the entries that stay in the trash.
+    """
 
     topic: str
     topic_id: KafkaUuid
