@@ -15,12 +15,11 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc import convert
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.convert.broker_log import log_changes_to_pb
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_standalone.stack import Stack
 from fixtures.manager.service import BrokerLogServicer
-from fixtures.manager.world import ListingBroker, SimulatedLog
+from fixtures.manager.world import INCARNATION, ListingBroker, SimulatedLog
 
 if TYPE_CHECKING:
     from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
 
 MIB = 1024 * 1024
 _BROKER = 1000
-_INCARNATION = str(KafkaUuid.random())
+
 _PER_ANNOUNCEMENT = 1000
 _HEARTBEAT_S = 5.0
 _SETTLED_S = 300.0
@@ -50,7 +49,7 @@ class _CountedBroker(BrokerLogServicer):
 
     async def ListLogChanges(self, request: Any, context: Any) -> Any:
         self.describes += 1
-        return log_changes_to_pb(await self._broker.log_changes(request.cursor))
+        return await super().ListLogChanges(request, context)
 
 
 async def measure_idle(suite: Stack, *, partitions: int, seconds: float) -> Mapping[str, float]:
@@ -111,7 +110,7 @@ async def _announced(suite: Stack, port: int, tips: list[TopicIdPartition]) -> A
             stub.RegisterBroker,
             pb.RegisterBrokerRequest(
                 broker_id=_BROKER,
-                incarnation=_INCARNATION,
+                incarnation=INCARNATION,
                 broker_log_address=f"127.0.0.1:{port}",
             ),
             deadline_s=_CALL_S,
@@ -129,7 +128,7 @@ async def _announced(suite: Stack, port: int, tips: list[TopicIdPartition]) -> A
             await call_unary(
                 stub.OnLeadershipChange,
                 pb.OnLeadershipChangeRequest(
-                    broker_id=_BROKER, incarnation=_INCARNATION, leaders=leaders
+                    broker_id=_BROKER, incarnation=INCARNATION, leaders=leaders
                 ),
                 deadline_s=_CALL_S,
             )
@@ -142,7 +141,7 @@ async def _announced(suite: Stack, port: int, tips: list[TopicIdPartition]) -> A
 
 
 async def _heartbeats(stub: "RemoteLogManagerServiceAsyncStub") -> None:
-    request = pb.HeartbeatRequest(broker_id=_BROKER, incarnation=_INCARNATION)
+    request = pb.HeartbeatRequest(broker_id=_BROKER, incarnation=INCARNATION)
     while True:
         await call_unary(stub.Heartbeat, request, deadline_s=_CALL_S)
         await asyncio.sleep(_HEARTBEAT_S)

@@ -12,10 +12,6 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_manager.app import Manager
 from aquifer_manager.settings import ManagerSettings, RoleSettings
 from aquifer_metadata.adapters.postgres.cluster.clocks import SqlClockStore
-from aquifer_rpc.channel import connect
-from aquifer_rpc.clock_check import ClockCheck
-from aquifer_rpc.server.lifecycle import GrpcServer
-from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.broker.node import broker_properties
 from fixtures.faults.wrong_clocks import DAY_MS, ShiftedClock
 from fixtures.polling import eventually
@@ -65,13 +61,3 @@ async def test_postgresql_is_compared_with_the_metadata_service(metadata_databas
     assert [each.text for each in describe_skews(told, "here:1")] == [
         f"clock: PostgreSQL is 1d0h {direction} metadata at here:1; synchronize the clocks"
     ]
-
-
-async def test_the_own_clock_decides_with_a_service_that_tells_no_time():
-    async with (
-        GrpcServer(GrpcServerSettings(), name="older") as server,
-        connect(f"127.0.0.1:{server.port}") as channel,
-        ClockCheck(channel, SystemClock(), process="broker 1") as check,
-    ):
-        before_ms = SystemClock().now_ms()
-        assert expiry_time_ms(await check.compared()) >= before_ms

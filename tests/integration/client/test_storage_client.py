@@ -9,7 +9,6 @@ from aquifer_client import GrpcRemoteStorageManager
 from aquifer_core.errors import (
     CorruptSegmentError,
     DeadlineExceededError,
-    InvalidRequestError,
     RemoteStorageUnavailableError,
 )
 from aquifer_core.formats.batches.checksum import crc32c
@@ -112,21 +111,19 @@ async def test_a_copy_sends_the_spec_the_indexes_the_log_and_the_end_in_order() 
     assert [chunk.position for chunk in sent] == [0, 10, 10 + MIB, 10 + 2 * MIB, 15 + 2 * MIB]
 
 
-async def test_a_small_copy_is_one_message_unless_the_service_is_too_old_for_that():
+async def test_a_small_copy_is_one_message():
     kinds = []
 
     async def copy(requests, _context):
         await collect(requests, received := [])
         kinds.append([message.WhichOneof("message") for message in received])
-        if kinds[-1] == ["whole"]:
-            raise InvalidRequestError("the first message of a copy must be its spec")
         return pb.CopyLogSegmentDataResponse(stored_bytes=7)
 
     async with client_of(ScriptedStorage(copy=copy)) as manager:
         result = await manager.copy_log_segment_data(SEGMENT, segment_data(Log(10)))
 
     assert result.stored_bytes == 7
-    assert kinds == [["whole"], ["spec", "chunk", "chunk", "chunk", "finish"]]
+    assert kinds == [["whole"]]
 
 
 async def test_a_log_that_cannot_be_read_ends_the_copy_without_a_finish() -> None:

@@ -4,7 +4,6 @@ import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack
 
-import grpc
 import pytest
 from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import (
     add_BatchCoordinatorServiceServicer_to_server,
@@ -28,7 +27,7 @@ class Owner(servicer.BatchCoordinatorServicer):
     def __init__(self):
         super().__init__(self._owned)
         self.counts = Counter()
-        self.is_older = self.is_hung = False
+        self.is_hung = False
         self.process = self.client = self.position = None
 
     async def _owned(self, number):
@@ -36,8 +35,6 @@ class Owner(servicer.BatchCoordinatorServicer):
 
     async def PollLogs(self, requests, context):
         self.counts["streams"] += 1
-        if self.is_older:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
         try:
             async for response in super().PollLogs(requests, context):
                 yield response
@@ -131,12 +128,3 @@ async def test_a_poll_raises_the_error_of_a_call_and_the_next_one_works(owner, m
     await owner.process.ownership.hand_over()
     with pytest.raises(UnavailableError, match="does not own"):
         await owner.poll()
-
-
-async def test_an_owner_without_streams_is_polled_with_calls(owner):
-    owner.is_older = True
-
-    await owner.assert_follows(range(20))
-
-    # gRPC loses the status of a stream that ends during a write.
-    assert owner.counts["streams"] < owner.counts["requests"] == 20

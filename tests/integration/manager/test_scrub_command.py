@@ -24,10 +24,9 @@ async def test_a_missing_segment_is_reported_and_healed_on_demand(admin_suite: A
     admin = admin_suite.admin
     rows = await tiered(admin_suite, 2)
     clean = await admin.json("scrub", "orders")
-    # The simulated broker does not list the offsets that it leads.
-    assert [each["code"] for each in clean.pop("audit")] == ["check_skipped"]
     assert clean == {
         "accepted_gaps": [],
+        "audit": [],
         "remedy": None,
         "topic": "orders",
         "heal": False,

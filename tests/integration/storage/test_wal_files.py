@@ -22,7 +22,6 @@ from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.app import running_server
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.servicer import wal_files
-from aquifer_storage.servicer.wal_files import WalStorageServicer
 from aquifer_storage.settings import StorageSettings
 from fixtures.faulty_s3 import Fault
 from fixtures.storage.key_rings import new_key_ring
@@ -108,27 +107,6 @@ async def test_a_small_file_takes_one_message_and_cannot_be_replaced(
         with pytest.raises(InvalidRequestError, match="other content"):
             await store.put(files[2], [WalSection(A, [bytes(25)])])
         assert [bytes(await store.read(file, 0, 25)) for file in files] == [DATA[:25]] * 3
-
-
-async def test_a_service_that_knows_only_streams_gets_them(on_disk, monkeypatch):
-    contents = []
-
-    async def without_content(self, requests, context, put=WalStorageServicer.PutWalFile):
-        async def cleared():
-            async for request in requests:
-                if hasattr(request, "header"):
-                    contents.append(len(request.content))
-                    request.ClearField("content")
-                yield request
-
-        return await put(self, cleared(), context)
-
-    monkeypatch.setattr(WalStorageServicer, "PutWalFile", without_content)
-    async with wal_store(**on_disk) as store:
-        for file in (FILE, FILE._replace(sequence=1)):
-            await store.put(file, SECTIONS[:1])
-            assert bytes(await store.read(file, 0, 25)) == DATA[:25]
-    assert contents == [25, 0, 0]
 
 
 @pytest.mark.parametrize("count", [3, 4, 5])

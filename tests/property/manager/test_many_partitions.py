@@ -98,6 +98,10 @@ class Thousand:
             registry.lead(1, [role])
             self.parts.scheduler.set_tasks(tip, registry.tasks(tip))
 
+    def wake(self, kind: TaskType) -> None:
+        """Makes the tasks due, which are idle while their logs do not change."""
+        self.parts.scheduler.due_now(TaskKey(tip, kind) for tip in TIPS)
+
     def states(self, kind: TaskType) -> dict[TopicIdPartition, TaskState]:
         found = self.parts.scheduler.states(TaskKey(tip, kind) for tip in TIPS)
         return {state.key.topic_id_partition: state for state in found}
@@ -152,11 +156,12 @@ async def test_hanging_deletion_does_not_delay_others() -> None:
         world.announce()
         await until(lambda: world.runs(TaskType.COPY) == {1})
         world.announce(retention_ms=0)
-        world.parts.scheduler.due_now(TaskKey(tip, TaskType.EXPIRATION) for tip in TIPS)
+        world.wake(TaskType.EXPIRATION)
         await until(lambda: world.states(TaskType.EXPIRATION)[HANGING].running)
         before = {tip: state.runs for tip, state in world.states(TaskType.EXPIRATION).items()}
         for number in range(1, 3):
             await world.clock.advance(INTERVAL_S)
+            world.wake(TaskType.EXPIRATION)
             await until(
                 lambda number=number: all(  # type: ignore[misc]
                     state.runs >= before[tip] + number and not state.running
@@ -174,6 +179,8 @@ async def test_broker_calls_are_batched_across_tasks() -> None:
         await until(lambda: world.runs(TaskType.COPY) == {1})
         await until(lambda: world.runs(TaskType.EXPIRATION) == {1})
         before = world.broker.describes
+        for tip in TIPS:
+            world.parts.scheduler.activate_partition(tip)
         await world.clock.advance(INTERVAL_S)
         await until(lambda: world.runs(TaskType.COPY) == {2})
         await until(lambda: world.runs(TaskType.EXPIRATION) == {2})

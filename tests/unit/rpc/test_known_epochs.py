@@ -38,7 +38,7 @@ def test_only_a_known_beginning_is_omitted(epochs, sent):
     assert known_epochs.description_with_known_epochs(message, YEAR) == log
 
 
-def test_a_side_of_an_earlier_release_exchanges_all_epochs():
+def test_a_request_without_known_epochs_gets_all():
     log = described(YEAR)
     message = known_epochs.description_without_known_epochs(TIP, log, KnownEpochs())
     assert len(message.leader_epochs) == len(YEAR)

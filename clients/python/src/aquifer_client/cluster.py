@@ -178,7 +178,10 @@ class ClusterMetadataClient:
         return dict(answer.configs)
 
     async def _configs_in_snapshot(self, resource: ConfigResource, name: str) -> Mapping[str, str]:
-        """Reads configs from a snapshot. Only the watch can carry configs that a release before 0.3.0 stored beyond one message's size."""
+        """Reads configs from a snapshot.
+
+        Stored by 0.2.0: configs beyond one message's size, which only the watch can carry.
+        """
         snapshot = await self.snapshot()
         if resource != ConfigResource.TOPIC:
             return snapshot.broker_configs.get(name, {})

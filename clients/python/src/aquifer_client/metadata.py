@@ -36,7 +36,6 @@ from aquifer_rpc.client.bulk_deletion import deletions_request
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.convert.replacement import replacement_to_pb
-from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_client.connected import Connection, configured
 from aquifer_client.leadership import leadership_requests, stop_requests
@@ -257,9 +256,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         request = replacement_pb.GetReplacementObstacleRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), compacts=compacts
         )
-        with if_unimplemented():
-            return (await call_unary(self._replacements.GetReplacementObstacle, request)).obstacle
-        return "the metadata service is of an earlier release; finish the upgrade"
+        return (await call_unary(self._replacements.GetReplacementObstacle, request)).obstacle
 
     async def begin_replacement(self, replacement: Replacement) -> int:
         """Implements the capability `SegmentReplacement`."""

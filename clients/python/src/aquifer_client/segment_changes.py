@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -12,7 +11,6 @@ from aquifer_core.errors import AquiferError, DeadlineExceededError, Unavailable
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.client.bulk_deletion import send_deletions
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.request_context import sampled_trace_id
 
 if TYPE_CHECKING:
@@ -23,7 +21,6 @@ if TYPE_CHECKING:
 _CALLS_AT_ONCE: Final = 2
 _MAX_SHARED_BYTES: Final = 16 << 10
 """A larger change goes alone, so that a full request stays below gRPC's limit."""
-_UNSUPPORTED_FOR_S: Final = 60.0
 
 
 class SegmentChanges:
@@ -31,7 +28,6 @@ class SegmentChanges:
 
     def __init__(self, stub: RemoteLogMetadataServiceAsyncStub) -> None:
         self._stub = stub
-        self._unsupported_until_s = 0.0
         self._batcher: RequestBatcher[pb.SegmentChange, bool | None] = RequestBatcher(
             self._send, most_at_once=_CALLS_AT_ONCE, most_together=SEGMENT_CHANGES.most
         )
@@ -39,8 +35,7 @@ class SegmentChanges:
     async def record(self, change: pb.SegmentChange) -> bool:
         """Returns False only for deletions that must be recorded one by one. Raises the errors of the change's own RPC."""
         # The history names the trace of the request, so a traced change needs its own.
-        may_share = not sampled_trace_id() and change.ByteSize() <= _MAX_SHARED_BYTES
-        if may_share and time.monotonic() >= self._unsupported_until_s:
+        if not sampled_trace_id() and change.ByteSize() <= _MAX_SHARED_BYTES:
             is_recorded = await self._batcher.answer(change)
             if is_recorded is not None:
                 return is_recorded
@@ -53,11 +48,9 @@ class SegmentChanges:
         request = pb.RecordSegmentChangesRequest(changes=changes)
         try:
             response = await call_unary(self._stub.RecordSegmentChanges, request)
-        except AquiferError as error:
-            if is_unimplemented(error):  # a service of release 0.4.0 or earlier
-                self._unsupported_until_s = time.monotonic() + _UNSUPPORTED_FOR_S
-            elif isinstance(error, UnavailableError | DeadlineExceededError):
-                raise
+        except (UnavailableError, DeadlineExceededError):
+            raise
+        except AquiferError:
             return [None] * len(changes)
         return [is_recorded or None for is_recorded in response.are_recorded]
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
@@ -23,8 +22,7 @@ from aquifer_core.segment import (
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.convert import storage as storage_convert
-from aquifer_rpc.errors import if_unimplemented
-from aquifer_rpc.large_messages import WirePiece, decode_piece
+from aquifer_rpc.large_messages import WireChunk, WirePiece, decode_piece
 from google.protobuf.message import Message
 
 from aquifer_client.connected import Connection, configured
@@ -103,12 +101,11 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
                 async for message in messages:
                     yield message
 
-            if read := await read_if_small(data, messages, deadline_s):
-                with suppress(InvalidRequestError):  # The service may be of an earlier release.
-                    return storage_convert.copy_result_from_pb(
-                        await upload(after([whole_copy(read)]))
-                    )
-            return storage_convert.copy_result_from_pb(await upload(after(read)))
+            read = await read_if_small(data, messages, deadline_s)
+            # A log that is longer than declared was read only in part, and the stream gets the service's error for that.
+            is_complete = bool(read) and not isinstance(read[-1], WireChunk)
+            first = [whole_copy(read)] if is_complete else read
+            return storage_convert.copy_result_from_pb(await upload(after(first)))
 
     async def fetch_log_segment(
         self,
@@ -165,13 +162,12 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
     async def delete_remains(
         self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
-        """Erases a partition's objects that metadata does not list, as `PartitionErasure` describes. An older service keeps them."""
+        """Erases a partition's objects that metadata does not list, as `PartitionErasure` describes."""
         request = pb.DeleteRemainsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), superseded=superseded
         )
         deadline_s = self._connection.config.stream_deadline_s
-        with if_unimplemented():
-            await call_unary(self._stub.DeleteRemains, request, deadline_s=deadline_s)
+        await call_unary(self._stub.DeleteRemains, request, deadline_s=deadline_s)
 
     async def warm_segment(
         self,

@@ -1,24 +1,16 @@
 """Client of the storage service's WAL files."""
 
 import asyncio
-import time
 from collections.abc import AsyncGenerator, Awaitable, Sequence
 from contextlib import aclosing
 from functools import lru_cache
 from itertools import count
-from math import inf
 from typing import Final
 
 from aquifer.storage.v1 import wal_storage_service_pb2 as pb
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalSection
-from aquifer_core.errors import (
-    AquiferError,
-    CorruptDataError,
-    ErrorReason,
-    InvalidRequestError,
-    UnavailableError,
-)
+from aquifer_core.errors import AquiferError, CorruptDataError, ErrorReason, UnavailableError
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
@@ -33,7 +25,6 @@ __all__ = ["GrpcWalStore"]
 _SERVICE: Final = pb.DESCRIPTOR.services_by_name["WalStorageService"].full_name
 _PUT_RETRIES: Final = RetryPolicy(max_attempts=3, backoff_min_s=0.05, backoff_max_s=0.5)
 _ONE_MESSAGE_BYTES: Final = 256 << 10
-_STREAMS_ONLY_S: Final = 60.0
 _SCAN_DEADLINE_S: Final = 1800.0
 # A broker names the same partitions in every file.
 _cached_tip_to_pb: Final = lru_cache(maxsize=1 << 14)(tip_to_pb)
@@ -54,7 +45,6 @@ class GrpcWalStore:
             request_serializer=pb.PutWalFileRequest.SerializeToString,
             response_deserializer=pb.PutWalFileResponse.FromString,
         )
-        self._streams_until_s = -inf
         self._read = channel.unary_stream(
             f"/{_SERVICE}/ReadWalFile",
             request_serializer=pb.ReadWalFileRequest.SerializeToString,
@@ -76,7 +66,7 @@ class GrpcWalStore:
             size_bytes += section.size_bytes
         for attempt in count(1):
             try:
-                if size_bytes <= _ONE_MESSAGE_BYTES and time.monotonic() >= self._streams_until_s:
+                if size_bytes <= _ONE_MESSAGE_BYTES:
                     await self._put_in_one_message(header, sections)
                 else:
                     await self._put_in_stream(header, sections)
@@ -114,7 +104,7 @@ class GrpcWalStore:
         responses = call_stream(self._stub.ScanWalFiles, request, deadline_s=_SCAN_DEADLINE_S)
         async with aclosing(responses):
             async for response in responses:
-                for file in response.files or [response.file]:
+                for file in response.files:
                     yield file_from_pb(file)
 
     async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
@@ -129,7 +119,7 @@ class GrpcWalStore:
         await call_unary(self._stub.DeleteWalFiles, request)
 
     async def delete_each(self, files: Sequence[WalFileId]) -> dict[WalFileId, str]:
-        """Like `delete`, but returns the cause for each file that is left. A service before 0.4.0 raises instead."""
+        """Like `delete`, but returns the cause for each file that is left."""
         request = pb.DeleteWalFilesRequest(
             cluster_id=self._cluster_id, names=map(str, files), allow_partial=True
         )
@@ -143,10 +133,6 @@ class GrpcWalStore:
         request = pb.PutWalFileRequest(header=header, content=content, crc32c=crc32c(content))
         try:
             await call_unary(self._put_whole, request, retry=False, affinity=header.name.encode())
-        except InvalidRequestError:
-            await self._put_in_stream(header, sections)
-            # The service is of a release before 0.6.0.
-            self._streams_until_s = time.monotonic() + _STREAMS_ONLY_S
         except UnavailableError as error:
             if error.reason is not ErrorReason.PEER_UNAVAILABLE:
                 raise

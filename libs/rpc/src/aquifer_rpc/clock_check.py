@@ -9,13 +9,11 @@ from typing import Final, Self
 import structlog
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.checked_clock import CheckedClock
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 logger = structlog.get_logger(__name__)
@@ -59,17 +57,10 @@ class ClockCheck:
         now_s = time.monotonic()
         if now_s < self._due_s and not (self._may_be_listed or self.clock.skew_ms()):
             return
-        try:
-            await self._compare()
-            self._due_s = now_s + _AGREED_INTERVAL_S
-            self._compared.set()
-            await self._report(self.clock.skew_ms())
-        except AquiferError as error:
-            if not is_unimplemented(error):
-                raise
-            # A metadata service before 0.3.0 does not report its time.
-            self.clock.do_without_reference()
-            self._compared.set()
+        await self._compare()
+        self._due_s = now_s + _AGREED_INTERVAL_S
+        self._compared.set()
+        await self._report(self.clock.skew_ms())
 
     async def _compare(self) -> None:
         asked_s = self.clock.monotonic_s()

@@ -1,7 +1,4 @@
-"""Lists of groups, offsets and transactions, in pages that fit a gRPC message.
-
-A server that predates paging ignores `page_size` and sends everything in one response without `has_more`.
-"""
+"""Lists of groups, offsets and transactions, in pages that fit a gRPC message."""
 
 from __future__ import annotations
 

@@ -117,7 +117,7 @@ def gap_finding(topic: str, partition: int, offsets: str) -> Finding:
 
 
 def refusal_findings(refusal: str) -> Iterator[Finding]:
-    """Yields the finding for the `watch_refusal` of a metadata process, if it has one. A jar before 0.5.0 does not report it."""
+    """Yields the finding for the `watch_refusal` of a metadata process, if it has one."""
     if refusal:
         cause = f"the metadata service refuses watches, so some partitions are neither copied nor read from the bucket. {refusal}"
         yield FindingCode.WATCH_FAILING.found("metadata", cause, "")

@@ -12,7 +12,6 @@ from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import if_unimplemented
 
 BOUNDS_PER_MESSAGE: Final = 1_000
 
@@ -78,12 +77,11 @@ class SharedDeclarations:
 async def declare_log_starts(
     channel: Channel, starts: Sequence[tuple[TopicIdPartition, int]]
 ) -> None:
-    """Announces log starts before records are deleted, so that the audit does not report a loss. A service before 0.5.0 needs none."""
+    """Announces log starts before records are deleted, so that the audit does not report a loss."""
     request = pb.DeclareLogStartsRequest(
         starts=[
             pb.LogStart(topic_id=str(where.topic_id), partition=where.partition, offset=offset)
             for where, offset in starts
         ]
     )
-    with if_unimplemented():
-        await call_unary(AuditServiceStub(channel).DeclareLogStarts, request)
+    await call_unary(AuditServiceStub(channel).DeclareLogStarts, request)

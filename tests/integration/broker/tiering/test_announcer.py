@@ -20,7 +20,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.readiness import is_ready
 from aquifer_rpc.settings import GrpcClientSettings
-from fixtures.manager.service import INCARNATION, ManagerBench, manager_bench
+from fixtures.manager.service import ManagerBench, manager_bench
 from fixtures.manager.world import SimulatedLog, partition
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
@@ -49,6 +49,14 @@ class Hosting:
         return looked_at
 
 
+def _client(channel, benches, **options) -> ManagerClient:
+    """Returns a client whose incarnation the benches' brokers report."""
+    client = ManagerClient(channel, broker_id=1, incarnation=KafkaUuid.random(), **options)
+    for bench in benches:
+        bench.broker.incarnation = lambda: client.incarnation
+    return client
+
+
 @asynccontextmanager
 async def _announcing(
     hosting: Hosting, data_dir: Path, *, are_deletions_recorded: bool = False
@@ -58,7 +66,7 @@ async def _announcing(
         connect(f"127.0.0.1:{bench.manager.server.port}") as channel,
     ):
         announcer = Announcer(
-            ManagerClient(channel, broker_id=1, incarnation=KafkaUuid.random()),
+            _client(channel, [bench]),
             broker_log_address=lambda: bench.broker_address,
             hosted=hosting.roles,
             delete_when_stopped=lambda _: False,
@@ -168,7 +176,7 @@ async def test_a_manager_that_a_broker_returns_to_has_no_old_roles_or_settings(t
         ) as channel,
     ):
         announcer = Announcer(
-            ManagerClient(channel, broker_id=1, incarnation=KafkaUuid.random()),
+            _client(channel, [near, far]),
             broker_log_address=lambda: near.broker_address,
             hosted=hosting.roles,
             delete_when_stopped=lambda _: False,
@@ -199,9 +207,7 @@ async def registered(tmp_path):
             identity=ClusterIdentity(zone="a"),
         )
         async with both() as channel, both() as reads:
-            client = ManagerClient(
-                channel, broker_id=1, incarnation=KafkaUuid.random(), reads=reads
-            )
+            client = _client(channel, [near, far], reads=reads)
             for each in (channel, reads):
                 await is_ready(each, 60)
                 await eventually(lambda each=each: each.address_for(b"broker 1") == path.address)
@@ -238,12 +244,11 @@ async def test_a_manager_that_its_broker_has_left_expires_nothing(tmp_path):
     tip = partition()
     async with manager_bench(tmp_path, lease_ms=3_600_000) as bench:
         bench.broker.add(SimulatedLog(tip))
-        bench.broker.incarnation = INCARNATION
         await bench.register()
         await bench.lead(tip)
         expire = partial(bench.manager.manager.run_task, tip, TaskType.EXPIRATION, dry_run=True)
         await expire()
-        bench.broker.incarnation = str(KafkaUuid.random())
+        bench.broker.incarnation = lambda: str(KafkaUuid.random())
         with pytest.raises(UnavailableError, match="has turned to another manager"):
             await expire()
         await eventually(lambda: not _known(bench))

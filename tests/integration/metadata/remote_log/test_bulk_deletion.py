@@ -204,15 +204,7 @@ async def test_small_partitions_share_calls_and_statements(client, calls, statem
     assert await client.highest_offset_for_epoch(partitions[0], 0) is None
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_a_refused_change_fails_alone_and_says_why(client, calls, is_older):
-    """An older service lacks the shared call."""
-    if is_older:
-        stub = client._stub
-        stub.RecordSegmentChanges = client._connection._channel.unary_unary(
-            "/aquifer.metadata.v1.RemoteLogMetadataService/Unknown",
-            request_serializer=lambda request: request.SerializeToString(),
-        )
+async def test_a_refused_change_fails_alone_and_says_why(client, calls):
     partitions = [tip() for _ in range(8)]
     await client.on_partition_leadership_changes({partitions[5]: 3}, [])
     adding = (
@@ -222,7 +214,7 @@ async def test_a_refused_change_fails_alone_and_says_why(client, calls, is_older
     results = await asyncio.gather(*adding, return_exceptions=True)
     assert isinstance(results.pop(5), StaleLeaderEpochError)
     assert results == [None] * 7
-    assert calls["AddRemoteLogSegmentMetadata"] == 8 if is_older else calls["RecordSegmentChanges"]
+    assert calls["RecordSegmentChanges"]
     assert [len(await listed(client, each)) for each in partitions] == [1, 1, 1, 1, 1, 0, 1, 1]
 
 

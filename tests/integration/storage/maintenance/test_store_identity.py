@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.store_binding import StoreBinding
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import (
+    AquiferError,
     ConcurrentUpdateError,
     ErrorReason,
     InvalidConfigurationError,
@@ -345,13 +346,14 @@ async def test_an_unverified_service_reads_but_does_not_delete(services):
             assert await joined(storage.fetch_log_segment(segment, 0))
 
 
-async def test_an_older_metadata_service_does_not_stop_copies(services):
+async def test_a_server_that_is_no_metadata_service_verifies_no_store(services):
     async with (
-        GrpcServer(GrpcServerSettings(drain_grace_s=0), name="old") as old,
-        services.storage(endpoints=f"127.0.0.1:{old.port}") as storage,
+        GrpcServer(GrpcServerSettings(drain_grace_s=0), name="other") as other,
+        services.storage(endpoints=f"127.0.0.1:{other.port}") as storage,
     ):
-        await services.tier(storage)
-    assert len(services.files(".log")) == 1
+        with pytest.raises(AquiferError, match="UNIMPLEMENTED"):
+            await services.tier(storage)
+    assert not services.files(".log")
 
 
 async def test_deletions_that_kafka_gave_up_are_finished(services):

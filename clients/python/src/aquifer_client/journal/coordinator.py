@@ -23,7 +23,6 @@ from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.calls import call_on_stream, call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
-from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings
 
 _DEADLINE_S: Final = 5.0
@@ -31,7 +30,6 @@ _OVERDUE_S: Final = 1.0
 _LOOKUP_PAUSE_S: Final = 0.5
 _MIRROR_WAIT_S: Final = 2.0
 _MAX_WAITING: Final = 100_000
-_STREAM_RETRY_S: Final = 60.0
 
 
 class CoordinatorClient:
@@ -53,7 +51,6 @@ class CoordinatorClient:
         )
         self._is_current = False
         self._address = ""
-        self._streams_from_s = -inf
         self._owner: tuple[Channel, BatchCoordinatorServiceStub] | None = None
         self._failed_s = -inf
         self._overdue: set[object] = set()
@@ -136,20 +133,11 @@ class CoordinatorClient:
     async def _poll(self, stub: Any, request: pb.FollowLogsRequest) -> Any:
         """Sends a request on a stream, and as a call of its own if that gives no response."""
         wait_s = request.max_wait_ms / 1000
-        if time.monotonic() >= self._streams_from_s:
-            try:
-                polled = await call_on_stream(
-                    stub.PollLogs,
-                    pb.PollLogsRequest(request=request),
-                    deadline_s=_DEADLINE_S + wait_s,
-                )
-                if polled is not None:
-                    return polled.response
-            except AquiferError as error:
-                if not is_unimplemented(error):
-                    raise
-                # The owner is of a release before 0.5.0.
-                self._streams_from_s = time.monotonic() + _STREAM_RETRY_S
+        polled = await call_on_stream(
+            stub.PollLogs, pb.PollLogsRequest(request=request), deadline_s=_DEADLINE_S + wait_s
+        )
+        if polled is not None:
+            return polled.response
         return await _unary(stub.FollowLogs, request, wait_s)
 
     async def _call(

@@ -51,7 +51,7 @@ class GrpcJournalMirror:
             await call_unary(self._stub.DeleteMirrorObjects, request)
 
     async def delete_each(self, names: Sequence[MirrorObject]) -> dict[MirrorObject, str]:
-        """Deletes objects with one call, and returns the cause for each that is left. A service before 0.4.0 raises instead."""
+        """Deletes objects with one call, and returns the cause for each that is left."""
         request = pb.DeleteMirrorObjectsRequest(
             cluster_id=self._cluster_id, names=map(mirror_object_to_pb, names), allow_partial=True
         )

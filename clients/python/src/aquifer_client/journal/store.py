@@ -1,15 +1,11 @@
 """Client of the journal in the metadata service."""
 
-import asyncio
-from collections.abc import AsyncGenerator, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import replace
 from typing import Final
 
 from aquifer.metadata.v1 import journal_service_pb2 as pb
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
-from aquifer_core.errors import InvalidRequestError, UnavailableError
-from aquifer_core.formats.log_dir.producer_rows import merge_snapshots
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.packed_checkpoint import pack_checkpoint
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
@@ -23,26 +19,21 @@ from aquifer_core.journal.store import (
     Shards,
     StoredLog,
 )
-from aquifer_core.journal.stubs import brief, stub_size
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.convert.journal import (
     chunk_from_pb,
-    chunk_to_pb,
     lease_to_pb,
     logs_from_pb,
-    logs_to_pb,
     shard_claim_to_pb,
     shards_from_pb,
 )
-from aquifer_rpc.group_pages import pages
 
 _DEADLINE_S: Final = 5.0
 _CLAIM_DEADLINE_S: Final = LEASE_S / 2
 _BLOCKING_DEADLINE_S: Final = LEASE_S / 3
 _CLAIM_METHOD: Final = "/aquifer.metadata.v1.JournalService/ClaimShards"
 _BULK_DEADLINE_S: Final = 60.0
-_LOGS_PER_READ: Final = 200
 
 
 class GrpcJournalStore:
@@ -105,22 +96,11 @@ class GrpcJournalStore:
                     yield decoded
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
-        logs = await self._list_logs(pb.ListCoordinatedLogsRequest(shard=shard, keys=keys))
-        if any(stub_size(log.producers) is not None for log in logs):
-            raise UnavailableError(
-                "a metadata service of release 0.4.0 or earlier cannot read the stored producers; replace it"
-            )
-        return logs
+        return await self._list_logs(pb.ListCoordinatedLogsRequest(shard=shard, keys=keys))
 
     async def brief_logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
         request = pb.ListCoordinatedLogsRequest(shard=shard, keys=keys, brief=True)
-        # A service before 0.5.0 sends whole snapshots.
-        return [
-            log
-            if (short := brief(log.producers)) is log.producers
-            else log._replace(producers=short)
-            for log in await self._list_logs(request)
-        ]
+        return await self._list_logs(request)
 
     async def quiet_logs(self, shard: int, quiet_ms: int) -> Sequence[LogKey]:
         request = pb.ListCoordinatedLogsRequest(shard=shard, quiet_ms=quiet_ms)
@@ -134,13 +114,21 @@ class GrpcJournalStore:
         return [chunk_from_pb(chunk) for chunk in response.chunks]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
-        try:
-            await self._put(lease, checkpoint, _packed_parts(checkpoint))
-        except InvalidRequestError:
-            # A service before 0.5.0 runs, which knows only whole snapshots.
-            logs = [*checkpoint.logs, *await self._completed(lease.shard, checkpoint.amended)]
-            whole = replace(checkpoint, logs=logs, amended=())
-            await self._put(lease, whole, _released_parts(whole))
+        common = pb.PutCheckpointRequest(
+            lease=lease_to_pb(lease),
+            sequence=checkpoint.sequence,
+            floor=checkpoint.floor,
+            items=len(checkpoint.logs) + len(checkpoint.amended) + len(checkpoint.chunks),
+        )
+
+        async def parts() -> AsyncGenerator[pb.PutCheckpointRequest, None]:
+            for piece in pack_checkpoint(checkpoint):
+                part = pb.PutCheckpointRequest(packed=piece)
+                part.MergeFrom(common)
+                yield part
+
+        async with aclosing(parts()) as messages:
+            await call_upload(self._stub.PutCheckpoint, messages, deadline_s=_BULK_DEADLINE_S)
 
     async def epoch_use(self, shard: int | None = None) -> EpochUse | None:
         request = pb.DescribeEpochUseRequest(shard=shard)
@@ -157,37 +145,6 @@ class GrpcJournalStore:
         async with aclosing(responses):
             return logs_from_pb([log async for page in responses for log in page.logs])
 
-    async def _completed(self, shard: int, amended: Sequence[StoredLog]) -> list[StoredLog]:
-        """Adds the stored producers to the changed ones."""
-        logs = []
-        for start in range(0, len(amended), _LOGS_PER_READ):
-            page = {log.key: log for log in amended[start : start + _LOGS_PER_READ]}
-            for stored in await self.logs(shard, page.keys()):
-                log = page[stored.key]
-                logs.append(
-                    log._replace(producers=merge_snapshots(stored.producers, log.producers))
-                )
-                await asyncio.sleep(0)
-        return logs
-
-    async def _put(
-        self, lease: Lease, checkpoint: Checkpoint, parts: Iterable[pb.PutCheckpointRequest]
-    ) -> None:
-        common = pb.PutCheckpointRequest(
-            lease=lease_to_pb(lease),
-            sequence=checkpoint.sequence,
-            floor=checkpoint.floor,
-            items=len(checkpoint.logs) + len(checkpoint.amended) + len(checkpoint.chunks),
-        )
-
-        async def completed() -> AsyncGenerator[pb.PutCheckpointRequest, None]:
-            for part in parts:
-                part.MergeFrom(common)
-                yield part
-
-        async with aclosing(completed()) as messages:
-            await call_upload(self._stub.PutCheckpoint, messages, deadline_s=_BULK_DEADLINE_S)
-
 
 def _claim_request(
     owner: str, address: str, problem: str, impediment: str, shards: ShardClaim | None
@@ -199,15 +156,3 @@ def _claim_request(
         impediment=impediment,
         shards=None if shards is None else shard_claim_to_pb(shards),
     )
-
-
-def _packed_parts(checkpoint: Checkpoint) -> Iterator[pb.PutCheckpointRequest]:
-    for piece in pack_checkpoint(checkpoint):
-        yield pb.PutCheckpointRequest(packed=piece)
-
-
-def _released_parts(checkpoint: Checkpoint) -> Iterator[pb.PutCheckpointRequest]:
-    for logs in pages(logs_to_pb(checkpoint.logs)):
-        yield pb.PutCheckpointRequest(logs=logs)
-    for chunks in pages(map(chunk_to_pb, checkpoint.chunks)):
-        yield pb.PutCheckpointRequest(chunks=chunks)

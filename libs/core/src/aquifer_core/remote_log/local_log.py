@@ -81,7 +81,7 @@ class LogDescription:
         active_segment: None if it is empty, or the query asked for no segments.
         released_offset: no replica of a diskless partition starts from a remote segment below it.
         layout: a hash of the role, the segments and the offsets that tiering depends on, which appends to the active segment do not
-            change. None if it was not computed.
+            change.
         deleted_from_offset: the first of the deleted records that the log holds until they are tiered for the trash; None if it has none.
     """
 
@@ -102,7 +102,7 @@ class LogDescription:
     retention_preview: RetentionPreview | None = None
     active_segment: ActiveSegment | None = None
     released_offset: int = 0
-    layout: int | None = None
+    layout: int = 0
     deleted_from_offset: int | None = None
 
     @property

@@ -11,7 +11,6 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import if_unimplemented
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
@@ -48,7 +47,5 @@ def deletions_request(
 async def send_deletions(
     stub: RemoteLogMetadataServiceAsyncStub, request: RecordSegmentDeletionsRequest
 ) -> bool:
-    """Calls `RecordSegmentDeletions`. A service of release 0.4.0 or earlier records nothing."""
-    with if_unimplemented():
-        return (await call_unary(stub.RecordSegmentDeletions, request)).is_recorded
-    return False
+    """Calls `RecordSegmentDeletions`, and returns whether the service has recorded them."""
+    return (await call_unary(stub.RecordSegmentDeletions, request)).is_recorded

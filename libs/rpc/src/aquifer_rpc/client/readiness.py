@@ -21,7 +21,7 @@ async def dependency_trouble(channel: Any, name: str, deadline_s: float) -> Trou
     """Asks a server what is wrong with one of its dependencies; None if it works.
 
     Raises:
-        AquiferError: The server is unreachable, has no such dependency, or is of a release before 0.5.0.
+        AquiferError: The server is unreachable, or has no such dependency.
     """
     found = await _status(channel, ENTRY_PREFIX + name, deadline_s)
     return next((trouble for trouble, status in STATUSES.items() if status == found), None)

@@ -79,7 +79,7 @@ class DatabaseWitness:
         return () if self.position is None else ((POSITION_HEADER, str(self.position)),)
 
     async def observe(self, text: str) -> None:
-        """Records the position in a response, and waits briefly until it is written. Services before 0.3.0 send none."""
+        """Records the position in a response, and waits briefly until it is written."""
         position = DatabasePosition.parse(text)
         if position is None:
             return

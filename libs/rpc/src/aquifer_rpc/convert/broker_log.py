@@ -74,7 +74,7 @@ def log_description_from_pb(log: pb.LogDescription) -> local_log.LogDescription 
     return local_log.LogDescription(
         topic_id_partition=tip_from_pb(log.topic_id_partition),
         released_offset=log.released_offset,
-        layout=log.layout if log.HasField("layout") else None,
+        layout=log.layout,
         deleted_from_offset=log.deleted_from_offset
         if log.HasField("deleted_from_offset")
         else None,

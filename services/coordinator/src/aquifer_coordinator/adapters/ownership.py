@@ -209,7 +209,7 @@ class Ownership:
             elif term.shard is not None and not term.is_over:
                 term.shard.advance(shards.wal_epoch, shards.wal_floor)
         self._has_several = len(shards.shards) > 1
-        # Without candidates, every coordinator has an impediment, or the metadata service is of a release before 0.5.0.
+        # Without candidates, every coordinator has an impediment.
         plan = make_plan(shards.shards, shards.candidates or {claim.address: frozenset()})
         self._note_moves(plan, shards)
         earlier, self._followed = self._followed, {}

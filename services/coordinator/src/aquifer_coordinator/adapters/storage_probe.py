@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_core.errors import AquiferError, ErrorReason
+from aquifer_core.errors import AquiferError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.readiness import dependency_trouble
@@ -42,8 +42,7 @@ class StorageProbe:
             with untraced():
                 cause = await self._cause()
         except AquiferError as error:
-            # A storage service of release 0.3.0 denies this call to a coordinator.
-            cause = "" if error.reason is ErrorReason.PERMISSION_DENIED else error.message
+            cause = error.message
         self.problem = cause and f"it cannot use the storage service: {cause}"
 
     async def _cause(self) -> str:
@@ -52,7 +51,7 @@ class StorageProbe:
             health.Check, health_pb2.HealthCheckRequest(), deadline_s=_INTERVAL_S
         )
         if state.status != state.SERVING:
-            with suppress(AquiferError):  # a storage service before 0.5.0 does not say why
+            with suppress(AquiferError):  # This call only adds the reason.
                 if trouble := await dependency_trouble(self._storage, OBJECT_STORE, _INTERVAL_S):
                     return f"the object store {trouble}"
             return "it is not serving"

@@ -20,7 +20,7 @@ from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.config.withholding import withheld_findings
 from aquifer_core.errors import UnavailableError
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets
-from aquifer_core.health.bounds import DECLARED_STARTS_FEATURE, KnownBounds
+from aquifer_core.health.bounds import KnownBounds
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
@@ -29,7 +29,6 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.convert.cluster import default_from_pb
-from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.bounds_audit import Key
@@ -69,7 +68,7 @@ class _Copy:
         if not change.WhichOneof("change"):
             return
         content = change.snapshot if change.HasField("snapshot") else change.delta
-        older, before = self._older_brokers(), self.topics
+        before = self.topics
         if change.HasField("snapshot"):
             self.topics, self.brokers = {}, {}
         for topic_id in change.delta.deleted_topic_ids:
@@ -85,8 +84,6 @@ class _Copy:
             self.brokers[broker.broker_id] = Broker.FromString(broker.SerializeToString())
         self.defaults = list(map(default_from_pb, content.defaults))
         self.version = change.version
-        if older != self._older_brokers():
-            self.due.update(self.topics)
         for gone in (self.known.keys() | self.stored.keys()) - self.topics.keys():
             self.known.pop(gone, None)
             self.stored.pop(gone, None)
@@ -108,13 +105,6 @@ class _Copy:
             configs=known.configs,
             gaps=known.gaps,
         )
-
-    def _older_brokers(self) -> set[tuple[int, bool]]:
-        return {
-            (broker.broker_id, broker.alive)
-            for broker in self.brokers.values()
-            if DECLARED_STARTS_FEATURE not in broker.features
-        }
 
 
 class AuditFollower:
@@ -139,10 +129,7 @@ class AuditFollower:
             if self._clock.monotonic_s() >= self._sweep_due_s:
                 self._copy = _Copy()
                 self._sweep_due_s = self._clock.monotonic_s() + _SWEEP_INTERVAL_S
-            survey = None
-            with if_unimplemented():
-                survey = await self._survey_changes()
-            return survey or await self._surveyor.survey("")
+            return await self._survey_changes() or await self._surveyor.survey("")
 
     async def _survey_changes(self) -> Survey | None:
         """Reads in the order that `Surveyor.survey` does. Returns None if the database was replaced meanwhile."""
@@ -150,7 +137,7 @@ class AuditFollower:
         copy, surveyor = self._copy, self._surveyor
         await self._follow_cluster(version)
         for topic_ids in _pages(copy.topics.keys() - (copy.known.keys() - copy.stale_known)):
-            known = await surveyor.bounds.known("", topic_ids) or {}
+            known = await surveyor.bounds.known("", topic_ids)
             copy.known |= _by_topic(topic_ids, known)
             copy.due.update(topic_ids)
         copy.stale_known.clear()

@@ -16,6 +16,7 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
     WatchClusterMetadataResponse,
 )
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.health.audit import OffsetEvidence
@@ -29,7 +30,6 @@ from aquifer_rpc.client.calls import call_stream
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.convert.cluster import default_from_pb
 from aquifer_rpc.convert.health import finding_from_pb
-from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_manager.adapters.bounds_audit import BoundsAudit, Known
 from aquifer_manager.domain.audit import Survey
@@ -79,7 +79,14 @@ class Surveyor:
         """Returns what the live brokers report of the partitions that they lead, and what they have found wrong."""
         led: dict[_Key, LedOffsets] = {}
         request = ListLedOffsetsRequest(topic=name, cluster_version=cluster_version)
-        asked = [broker for broker in brokers if broker.alive and broker.broker_log_address]
+        # A broker of a read replica has no logs, and refuses the call.
+        asked = [
+            broker
+            for broker in brokers
+            if broker.alive
+            and broker.broker_log_address
+            and READ_REPLICA_FEATURE not in broker.features
+        ]
         answers = await asyncio.gather(*(self._ask(broker, request, led) for broker in asked))
         return led, [finding for findings in answers for finding in findings]
 
@@ -87,7 +94,7 @@ class Surveyor:
         self,
         name: str,
         cluster: ClusterSnapshot,
-        known: Known | None,
+        known: Known,
         led: Mapping[_Key, LedOffsets],
         stored: Mapping[_Key, StoredOffsets],
     ) -> Survey:
@@ -113,8 +120,6 @@ class Surveyor:
                     evidence[where] = OffsetEvidence(tiered=range(0))
                 if not number % 500:
                     await asyncio.sleep(0)
-        if known is None:
-            return Survey(evidence, [])
         return Survey(evidence, await self.bounds.check(name, known, cluster, led, stored))
 
     async def _cluster(self) -> WatchClusterMetadataResponse:
@@ -145,8 +150,6 @@ class Surveyor:
                     findings += map(finding_from_pb, page.findings)
         except AquiferError as error:
             cause = f"audit: the partitions of {name} are not checked"
-            if is_unimplemented(error):
-                return [FindingCode.CHECK_SKIPPED.found(name, cause, "upgrade it")]
             return [
                 FindingCode.CHECK_FAILED.found(
                     name, f"{cause}: {error.message}", "check that the manager can reach it"

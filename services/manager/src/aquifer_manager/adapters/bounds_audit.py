@@ -14,19 +14,12 @@ from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.config.topic import UNCLEAN_ELECTION, is_true
 from aquifer_core.errors import AquiferError
-from aquifer_core.health.bounds import (
-    DECLARED_STARTS_FEATURE,
-    Basis,
-    KnownBounds,
-    SeenBounds,
-    compared,
-)
+from aquifer_core.health.bounds import KnownBounds, SeenBounds, compared
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert.health import gap_from_pb
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.known_bounds import BOUNDS_PER_MESSAGE, bounds_from_pb, bounds_to_pb
 
 _LISTING_DEADLINE_S: Final = 60.0
@@ -49,20 +42,18 @@ class BoundsAudit:
         self._storage = storage
         self._is_rehearsal = False
 
-    async def known(self, topic: str, topic_ids: Sequence[str] = ()) -> Known | None:
-        """Reads the last known bounds of one topic, of those in `topic_ids`, or of all. Returns None if the metadata service keeps no bounds.
+    async def known(self, topic: str, topic_ids: Sequence[str] = ()) -> Known:
+        """Reads the last known bounds of one topic, of those in `topic_ids`, or of all.
 
         Read them before the cluster metadata and the leaders, so that no end is compared with a later one.
         """
         request = pb.ListKnownBoundsRequest(topic=topic, topic_ids=topic_ids)
         pages = call_stream(self._stub.ListKnownBounds, request, deadline_s=_LISTING_DEADLINE_S)
-        with if_unimplemented():
-            return {
-                (bounds.topic_id, bounds.partition): (bounds.version, bounds_from_pb(bounds))
-                async for page in pages
-                for bounds in page.bounds
-            }
-        return None
+        return {
+            (bounds.topic_id, bounds.partition): (bounds.version, bounds_from_pb(bounds))
+            async for page in pages
+            for bounds in page.bounds
+        }
 
     async def check(
         self,
@@ -77,13 +68,6 @@ class BoundsAudit:
         If a log start was declared after `known` was read, the record has another version and is left unchanged.
         """
         changed, lossy = list[pb.KnownBounds](), dict[Key, KnownBounds]()
-        older = [
-            broker for broker in cluster.brokers if DECLARED_STARTS_FEATURE not in broker.features
-        ]
-        older_ids, has_older = (
-            {broker.broker_id for broker in older},
-            any(broker.alive for broker in older),
-        )
         # A rebuild retires the metadata topic, and the offsets of its segments are audited.
         topics = {
             topic.topic_id: topic
@@ -92,10 +76,8 @@ class BoundsAudit:
         }
         for count, (topic, key) in enumerate(_partitions(topics)):
             version, before = known.get(key, (0, KnownBounds()))
-            is_declared = not has_older and older_ids.isdisjoint(topic.partitions[key[1]].replicas)
-            after = before if is_declared else before._replace(basis=Basis.UNKNOWN)
-            if seen := _seen(topic, led.get(key), stored.get(key), is_declared=is_declared):
-                after = compared(after, seen)
+            seen = _seen(topic, led.get(key), stored.get(key))
+            after = compared(before, seen) if seen else before
             if after != before:
                 changed.append(bounds_to_pb(*key, version, after))
             elif before.losses:
@@ -138,19 +120,16 @@ def _partitions(topics: Mapping[str, Topic]) -> Iterator[tuple[Topic, Key]]:
 
 
 def _seen(
-    topic: Topic, led: LedOffsets | None, stored: pb.StoredOffsets | None, *, is_declared: bool
+    topic: Topic, led: LedOffsets | None, stored: pb.StoredOffsets | None
 ) -> SeenBounds | None:
-    """Returns the bounds that the current leader reported, or None if it reported none.
-
-    `is_declared` says that the brokers are new enough to declare a rise of the log start beforehand; only then is the highest start known.
-    """
+    """Returns the bounds that the current leader reported, or None if it reported none."""
     if led is None or not led.HasField("bounds"):
         return None
     bounds, epochs = led.bounds, list(led.bounds.latest_epochs)
     if bounds.leader_epoch < topic.partitions[led.partition].leader_epoch:
         return None
     highest = None
-    if is_declared and bounds.HasField("highest_log_start_offset"):
+    if bounds.HasField("highest_log_start_offset"):
         # The manager has yet to apply a start that it has recorded.
         recorded = min(stored.log_start_offset, bounds.high_watermark) if stored else 0
         highest = max(bounds.highest_log_start_offset, recorded)

@@ -26,7 +26,6 @@ from aquifer_rpc.convert.known_epochs import (
     description_with_known_epochs,
     query_with_known_epochs,
 )
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings
 from cachetools import TTLCache
 
@@ -79,15 +78,13 @@ class GrpcBrokerLogs:
                 self._lineages[log.topic_id_partition] = log.leader_epochs
         return logs
 
-    async def log_changes(self, cursor: str) -> LogChanges | None:
+    async def log_changes(self, cursor: str) -> LogChanges:
         request = pb.ListLogChangesRequest(cursor=cursor)
-        with if_unimplemented():
-            with self._unresponsive.watched():
-                page = await call_unary(
-                    self._stub.ListLogChanges, request, deadline_s=self._call_timeout_s
-                )
-            return log_changes_from_pb(page)
-        return None
+        with self._unresponsive.watched():
+            page = await call_unary(
+                self._stub.ListLogChanges, request, deadline_s=self._call_timeout_s
+            )
+        return log_changes_from_pb(page)
 
     async def copy_segment(
         self,

@@ -7,7 +7,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
-from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.ports import BrokerConnections
@@ -16,13 +15,11 @@ from aquifer_manager.domain.ports import BrokerConnections
 async def find_kept_start(
     channel: Channel, partition: TopicIdPartition, log_start_offset: int
 ) -> int:
-    """Implements `FindKeptStart`. A service of 0.5.0 or earlier cannot say, so nothing is dropped until it is upgraded."""
+    """Implements `FindKeptStart`."""
     request = pb.GetKeptStartRequest(
         partition=tip_to_pb(partition), log_start_offset=log_start_offset
     )
-    with if_unimplemented():
-        return (await call_unary(TrashServiceStub(channel).GetKeptStart, request)).kept_start_offset
-    return 0
+    return (await call_unary(TrashServiceStub(channel).GetKeptStart, request)).kept_start_offset
 
 
 class AwaitedRolls:

@@ -27,7 +27,6 @@ from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
-from aquifer_rpc.errors import is_unimplemented
 
 logger = structlog.get_logger(__name__)
 
@@ -63,12 +62,11 @@ class ManifestWriter:
         self._clock = clock
         self._interval_s = interval_s
         self._due_s = 0.0
-        self._unsupported_until_s = 0.0
         self._cleanup_due_s = 0.0
         self._settled = ("", 0)
         self._rewrite_due_s = 0.0
         self._cluster_id = ""
-        self._exported_revision = 0
+        self._exported_revision: int | None = None
         self._used_percent = 0
         self._writing = asyncio.Lock()
         self._confirmations = 0
@@ -96,24 +94,17 @@ class ManifestWriter:
             AquiferError: A service is unavailable, or the database is older than the stored manifest.
         """
         now_s = self._clock.monotonic_s()
-        if now_s < self._unsupported_until_s:
-            return
-        try:
-            request = recovery_pb2.DescribeRecoveryRequest()
-            state = await call_unary(self._recovery.DescribeRecovery, request)
-            if state.manifest_sequence != self._last_export.sequence:
-                self._last_export = _Export(state.manifest_sequence, now_s)
-            self._cluster_id, revision = state.cluster_id, state.revision or state.version
-            is_changed = revision != self._exported_revision
-            if is_changed or now_s >= self._due_s:
-                async with self._writing:
-                    due_s = await self._write(state.cluster_id, may_wait=not is_changed)
-                self._exported_revision, self._due_s = revision, due_s or now_s + self._interval_s
-        except AquiferError as error:
-            if not is_unimplemented(error):
-                raise
-            logger.info("cluster_manifest_unsupported", remedy="upgrade metadata and storage")
-            self._unsupported_until_s = now_s + self._interval_s
+        request = recovery_pb2.DescribeRecoveryRequest()
+        state = await call_unary(self._recovery.DescribeRecovery, request)
+        if state.manifest_sequence != self._last_export.sequence:
+            self._last_export = _Export(state.manifest_sequence, now_s)
+        self._cluster_id = state.cluster_id
+        is_changed = state.revision != self._exported_revision
+        if is_changed or now_s >= self._due_s:
+            async with self._writing:
+                due_s = await self._write(state.cluster_id, may_wait=not is_changed)
+            self._exported_revision = state.revision
+            self._due_s = due_s or now_s + self._interval_s
 
     async def write_now(self) -> None:
         """Returns once the bucket has a manifest with every change that was made before the call.

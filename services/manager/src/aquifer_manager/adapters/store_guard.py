@@ -7,7 +7,6 @@ from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreService
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.errors import (
-    AquiferError,
     CorruptSegmentError,
     ErrorReason,
     PreconditionError,
@@ -16,7 +15,6 @@ from aquifer_core.errors import (
 from aquifer_core.text.escaping import shell_word
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import is_unimplemented
 
 
 class StoreGuard:
@@ -51,12 +49,7 @@ class StoreGuard:
         self._verified_location = store.location
 
     async def _matches_metadata(self) -> bool:
-        try:
-            sample = await call_unary(self._metadata.SampleSegments, SampleSegmentsRequest())
-        except AquiferError as error:
-            if is_unimplemented(error):  # an older metadata service
-                return True
-            raise
+        sample = await call_unary(self._metadata.SampleSegments, SampleSegmentsRequest())
         for segment in sample.segments:
             request = pb.DescribeSegmentRequest(metadata=segment)
             try:

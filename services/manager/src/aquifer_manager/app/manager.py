@@ -29,7 +29,6 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.known_bounds import SharedDeclarations
 from aquifer_rpc.presence import serving
@@ -304,9 +303,7 @@ class Manager:
 
     async def _start_links(self, stack: AsyncExitStack, parts: LinkParts) -> Links:
         links = await stack.enter_async_context(Links(parts))
-        await stack.enter_async_context(
-            self._loop("links", partial(_if_supported, links.claim), CLAIM_INTERVAL_S)
-        )
+        await stack.enter_async_context(self._loop("links", links.claim, CLAIM_INTERVAL_S))
         return links
 
     async def _check_clock(self, stack: AsyncExitStack) -> Clock:
@@ -339,8 +336,7 @@ class Manager:
         return channels
 
     async def _start_rolls(self, stack: AsyncExitStack, rolls: AwaitedRolls) -> None:
-        roll = partial(_if_supported, rolls.roll)
-        await stack.enter_async_context(self._loop("rolls for restores", roll, 2.0))
+        await stack.enter_async_context(self._loop("rolls for restores", rolls.roll, 2.0))
 
     async def _start_wal(
         self, stack: AsyncExitStack, wal: WalFileManager, epochs: EpochCollector
@@ -352,7 +348,7 @@ class Manager:
             ("WAL sweep", wal.sweep, self._settings.wal_interval_ms),
             ("WAL epochs", epochs.collect, self._settings.wal_interval_ms),
         ):
-            loop = self._loop(name, partial(_if_supported, body), interval_ms / 1000)
+            loop = self._loop(name, body, interval_ms / 1000)
             await stack.enter_async_context(loop)
 
     async def _start_audits(
@@ -369,9 +365,7 @@ class Manager:
         self.server.add(
             add_AuditReportServiceServicer_to_server, AuditReportServicer(audits, self._clock)
         )
-        await stack.enter_async_context(
-            self._loop("audit", partial(_if_supported, audits.run), AUDIT_INTERVAL_S)
-        )
+        await stack.enter_async_context(self._loop("audit", audits.run, AUDIT_INTERVAL_S))
 
     async def _start_manifest_writer(
         self, stack: AsyncExitStack, channels: list[Channel]
@@ -431,12 +425,6 @@ class Manager:
         self, name: str, body: Callable[[], Awaitable[None]], interval_s: float
     ) -> SupervisedLoop:
         return SupervisedLoop(f"manager {name}", body, interval_s=interval_s)
-
-
-async def _if_supported(body: Callable[[], Awaitable[None]]) -> None:
-    """Runs `body`, unless a service that is not upgraded yet lacks its RPCs."""
-    with if_unimplemented():
-        await body()
 
 
 def _require_endpoints(settings: ManagerSettings, roles: list[str]) -> None:

@@ -19,8 +19,8 @@ class BrokerLogs(Protocol):
         """State of many logs, in request order; None for a partition that the broker does not host."""
         ...
 
-    async def log_changes(self, cursor: str) -> LogChanges | None:
-        """The logs that have changed since a cursor, which is empty at first; None from a broker before 0.5.0."""
+    async def log_changes(self, cursor: str) -> LogChanges:
+        """The logs that have changed since a cursor, which is empty at first."""
         ...
 
     async def copy_segment(

@@ -31,10 +31,8 @@ from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.bulk_deletion import record_deletions
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_storage.domain.maintenance.last_batch import LastBatch
-from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError
 from aquifer_storage.domain.wal.keys import WalAddress
 
 _LISTING_DEADLINE_S: Final = 600.0
@@ -71,40 +69,37 @@ class GrpcMetadataView:
                 yield each.cluster_id, each.page
 
     async def binding(self) -> StoreBinding | None:
-        with if_unimplemented(BindingUnsupportedError()):
-            response = await call_unary(self._store.GetStoreBinding, pb.GetStoreBindingRequest())
+        response = await call_unary(self._store.GetStoreBinding, pb.GetStoreBindingRequest())
         return _binding(response)
 
     async def new_store_id(self, location: str, expected: StoreBinding | None) -> str:
-        """The id for a store that has none; a random one if an older service chooses none."""
+        """The id for a store that has none."""
         request = pb.GetStoreBindingRequest(new_location=location)
         response = await call_unary(self._store.GetStoreBinding, request)
         if _binding(response) != expected:
             raise ConcurrentUpdateError("the store binding was changed concurrently; try again")
-        return response.new_store_id or str(KafkaUuid.random())
+        return response.new_store_id
 
-    async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState | None:
+    async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState:
         request = pb.DescribeOwnerRequest(topic_id="" if topic_id is None else str(topic_id))
-        with if_unimplemented():
-            response = await call_unary(
-                self._store.DescribeOwner, request, deadline_s=_OWNER_DEADLINE_S
-            )
-            return OwnerState(
-                cluster_id=response.cluster_id,
-                version=response.version,
-                running=response.running,
-                has_topic=response.has_topic,
-                storage_claims=response.storage_claims,
-                is_new=response.is_new,
-            )
-        return None
+        response = await call_unary(
+            self._store.DescribeOwner, request, deadline_s=_OWNER_DEADLINE_S
+        )
+        return OwnerState(
+            cluster_id=response.cluster_id,
+            version=response.version,
+            running=response.running,
+            has_topic=response.has_topic,
+            storage_claims=response.storage_claims,
+            is_new=response.is_new,
+        )
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
         request = pb.AdmitNewClusterRequest(cluster_id=cluster_id, store_is_used=store_is_used)
         await call_unary(self._store.AdmitNewCluster, request, deadline_s=_OWNER_DEADLINE_S)
 
     async def sample_wal_files(self) -> list[WalAddress]:
-        """The newest WAL files that are still needed; an older service omits those of coordinated topics."""
+        """The newest WAL files that are still needed."""
         request = pb.SampleSegmentsRequest(with_coordinated=True)
         response = await call_unary(self._store.SampleSegments, request)
         return [
@@ -124,44 +119,39 @@ class GrpcMetadataView:
         await call_unary(self._store.PutStoreBinding, request)
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
-        """Keeps nothing if the metadata service predates the trash. Concurrent calls share requests."""
+        """Asks what to do with a segment that is being deleted. Concurrent calls share requests."""
         return await self._disposals.answer(segment_id)
 
     async def _ask_disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
         request = trash_pb.GetDisposalsRequest(
             segment_ids=map(convert.segment_id_to_pb, segment_ids)
         )
-        with if_unimplemented():
-            response = await call_unary(
-                self._trash.GetDisposals, request, deadline_s=_OWNER_DEADLINE_S
+        response = await call_unary(self._trash.GetDisposals, request, deadline_s=_OWNER_DEADLINE_S)
+        return [
+            Disposal(
+                keep_ms=disposal.keep_ms,
+                reason=disposal.reason,
+                cluster_id=disposal.cluster_id,
+                grace_ms=disposal.grace_ms,
+                is_topic_erased=disposal.is_topic_erased,
             )
-            return [
-                Disposal(
-                    keep_ms=disposal.keep_ms,
-                    reason=disposal.reason,
-                    cluster_id=disposal.cluster_id,
-                    grace_ms=disposal.grace_ms,
-                    is_topic_erased=disposal.is_topic_erased,
-                )
-                for _, disposal in zip(segment_ids, response.disposals, strict=True)
-            ]
-        return [Disposal()] * len(segment_ids)
+            for _, disposal in zip(segment_ids, response.disposals, strict=True)
+        ]
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
         response = await call_unary(self._store.SampleSegments, pb.SampleSegmentsRequest())
         return [convert.segment_metadata_from_pb(segment) for segment in response.segments]
 
     async def stalled_deletions(self, min_age_ms: int) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """Unfinished deletions that no manager is responsible for; none from an older service."""
+        """Unfinished deletions that no manager is responsible for."""
         request = pb.ListStalledDeletionsRequest(min_age_ms=min_age_ms)
         pages = call_stream(
             self._store.ListStalledDeletions, request, deadline_s=_LISTING_DEADLINE_S
         )
-        with if_unimplemented():
-            async with aclosing(pages):
-                async for page in pages:
-                    for segment in page.segments:
-                        yield convert.segment_metadata_from_pb(segment)
+        async with aclosing(pages):
+            async for page in pages:
+                for segment in page.segments:
+                    yield convert.segment_metadata_from_pb(segment)
 
     async def update(self, update: RemoteLogSegmentMetadataUpdate) -> None:
         request = log_pb.UpdateRemoteLogSegmentMetadataRequest(

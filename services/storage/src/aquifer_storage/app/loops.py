@@ -7,7 +7,6 @@ from typing import Final, TypeAlias
 
 from aquifer_core.errors import AquiferError
 from aquifer_core.runtime.clock import SystemClock
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_storage.adapters.cloud.store import CloudObjectStore
@@ -113,8 +112,7 @@ def kept_start_copying(copies: KeptStartCopies) -> SupervisedLoop:
 
     async def copy() -> None:
         begun_s = clock.monotonic_s()
-        with if_unimplemented():
-            await copies.save()
+        await copies.save()
         await clock.sleep(min(600.0, 20 * (clock.monotonic_s() - begun_s)))
 
     return SupervisedLoop(

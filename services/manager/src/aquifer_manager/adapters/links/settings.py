@@ -6,7 +6,7 @@ from typing import Any, Final
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_client.kafka.probes import samples
 from aquifer_core.bounds.services import LINK_TOPICS
-from aquifer_core.cluster_metadata.links import CLIENT_SETTINGS, GROUPS, named
+from aquifer_core.cluster_metadata.links import GROUPS, named
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import PermissionDeniedError, UnavailableError
 from aquifer_rpc.client.calls import call_unary
@@ -64,9 +64,7 @@ class Settings:
         """Reads the source's side. `group_types` is as in `items`, for all topics of the link, and `existing` has all groups."""
         if not self._ours:
             raise UnavailableError("no broker is running here; start one")
-        unchecked = []
-        if any(CLIENT_SETTINGS[0] not in values for values in self._ours):
-            unchecked.append("the settings of brokers of an earlier release; finish the upgrade")
+        unchecked: list[str] = []
         context, configured = self._context, list[str]()
         try:
             self._theirs = await gather_all(

@@ -107,7 +107,7 @@ class CopyTask:
             is_waiting = any(segment.end_offset >= from_offset for segment in log.segments)
             if is_waiting or assignment.work.in_progress:
                 return outcome
-            return replace(outcome, idle=Idle.while_unchanged(log))
+            return replace(outcome, idle=Idle(layout=log.layout))
         tip = assignment.topic_id_partition
         with self._telemetry.span("copy", tip, {"leader_epoch": assignment.leader_epoch}):
             return await self._copy_all(assignment, log, candidates)

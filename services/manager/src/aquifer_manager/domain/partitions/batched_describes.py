@@ -222,7 +222,7 @@ class _BatchedLogs:
             return await self._logs.describe_logs(queries)
         return [await self._batches.describe(self._address, queries[0])]
 
-    async def log_changes(self, cursor: str) -> LogChanges | None:
+    async def log_changes(self, cursor: str) -> LogChanges:
         return await self._logs.log_changes(cursor)
 
     async def copy_segment(

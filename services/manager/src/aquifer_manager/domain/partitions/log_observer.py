@@ -29,7 +29,7 @@ _CURRENT_WAIT_S: Final = 3.0
 
 
 class LogObserver:
-    """Asks each broker which logs have changed, and describes those whose layout has. Brokers before 0.5.0 are polled for all logs.
+    """Asks each broker which logs have changed, and describes those whose layout has.
 
     Attributes:
         on_change: Set by the owner; gets a change and the tasks that use that log.
@@ -104,9 +104,6 @@ class LogObserver:
         # The limit ends a round in which logs change as fast as they are listed.
         for _ in range(_MAX_PAGES if broker_id in self._cursors else 0):
             page = await logs.log_changes(self._cursors[broker_id])
-            if page is None:
-                del self._cursors[broker_id]
-                return
             outdated.update(
                 change.topic_id_partition
                 for change in page.changes
@@ -201,10 +198,7 @@ class LogObserver:
         work.note_observed(log, self._clock.now_ms())
         if work.lagging is not None:
             self._lagging.add(tip)
-        if log.layout is None:
-            self._outdated.add(tip)
-        else:
-            self._cursors.setdefault(assignment.broker_id, "")
+        self._cursors.setdefault(assignment.broker_id, "")
 
 
 def _page(tip: TopicIdPartition, from_offset: int) -> LogQuery:

@@ -104,7 +104,7 @@ class Registry:
         asked = [broker for broker in self._brokers.values() if broker.address == address]
 
         def check(incarnation: str) -> None:
-            left = [broker for broker in asked if incarnation not in ("", broker.incarnation)]
+            left = [broker for broker in asked if incarnation != broker.incarnation]
             for broker in left:
                 current = self._brokers.get(broker.broker_id)
                 if current is not None and current.incarnation == broker.incarnation:

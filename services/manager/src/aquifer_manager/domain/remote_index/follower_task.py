@@ -76,8 +76,6 @@ async def _idle(
     broker: BrokerLogs, assignment: Assignment, log: LogDescription, highest_remote_offset: int
 ) -> Idle | None:
     """A follower is not idle while it waits for a copy, which another manager may make."""
-    if log.layout is None:
-        return None
     first_local_only = max(highest_remote_offset + 1, log.log_start_offset)
     if first_local_only >= log.log_end_offset:
         # A diskless follower's first record starts a wait, and need not change the layout.

@@ -120,7 +120,7 @@ class ExpirationTask:
         await self._logs.record_log_start(assignment, log.log_start_offset)
         if assignment.config.expiration_paused:
             return TaskOutcome(
-                idle=None if assignment.work.in_progress else Idle.while_unchanged(log)
+                idle=None if assignment.work.in_progress else Idle(layout=log.layout)
             )
         plan = await self._due_plan(assignment, log)
         if not plan.candidates:

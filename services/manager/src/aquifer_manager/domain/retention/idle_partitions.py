@@ -59,7 +59,7 @@ def is_still_empty(
 
 def idle_of(idle_plan: IdlePlan | None, log: LogDescription) -> Idle | None:
     """The conditions under which expiration need not run; None if it must run at every interval."""
-    if idle_plan is None or log.layout is None:
+    if idle_plan is None:
         return None
     is_limited = idle_plan.retention_bytes >= 0 and idle_plan.remote_bytes > 0
     return Idle(

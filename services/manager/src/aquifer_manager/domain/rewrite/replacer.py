@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import structlog
 from aquifer_core.capabilities.segment_replacement import Replacement, SegmentReplacement
-from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
+from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
@@ -56,11 +56,6 @@ class Replacer:
         output = replacement.output
         try:
             result = await self._storage.copy_log_segment_data(output, data)
-            if (await self._storage.describe_segment(output)).metadata.rewrite != output.rewrite:
-                raise PreconditionError(
-                    "a storage service of an earlier release has stored the segment without its generation; upgrade it",
-                    reason=ErrorReason.SCHEMA_MISMATCH,
-                )
             output = replace(output, custom_metadata=result.custom_metadata)
             await self._metadata.commit_replacement(
                 replace(replacement, output=output), keep_inputs_ms=keep_inputs_ms

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.local_log import LogChange, LogDescription
+from aquifer_core.remote_log.local_log import LogChange
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 
@@ -87,11 +87,6 @@ class Idle:
     layout: int | None = None
     max_local_only_bytes: int | None = None
     until_ms: int | None = None
-
-    @staticmethod
-    def while_unchanged(log: LogDescription) -> "Idle | None":
-        """Idle until the log's layout changes; None if its broker does not list changes."""
-        return None if log.layout is None else Idle(layout=log.layout)
 
     def is_ended_by(self, change: LogChange) -> bool:
         """Whether the task may have work after a change of its log."""

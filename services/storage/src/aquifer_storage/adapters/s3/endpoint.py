@@ -68,8 +68,8 @@ class Regions:
 
     Attributes:
         first: where requests go.
-        other: where they go once AWS says that the bucket is there. Releases up to 0.2.0 ignored the
-            endpoint's region and used this one.
+        other: where they go once AWS says that the bucket is there. Stored by 0.2.0: a bucket in this
+            region, whichever one the endpoint names.
         contradiction: describes settings that name two regions, in which case no bucket is created.
     """
 

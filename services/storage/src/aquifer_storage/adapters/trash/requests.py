@@ -17,7 +17,6 @@ from aquifer_core.concurrency.fan_out import together
 from aquifer_core.runtime.patience import while_it_changes
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
@@ -181,13 +180,12 @@ class TrashRequests:
 async def open_requests(
     channel: Channel, topic: str = "", most_due: float = math.inf
 ) -> list[pb.TrashRequest]:
-    """Returns the unfinished requests, or the first ones. A metadata service of release 0.6.0 has none."""
+    """Returns the unfinished requests, or the first ones."""
     asked, found = pb.ListTrashRequestsRequest(topic=topic), list[pb.TrashRequest]()
     stub = TrashServiceStub(channel)
-    with if_unimplemented():
-        async with aclosing(call_stream(stub.ListTrashRequests, asked)) as pages:
-            async for page in pages:
-                found += page.requests
-                if sum(each.is_due for each in found) >= most_due:
-                    break
+    async with aclosing(call_stream(stub.ListTrashRequests, asked)) as pages:
+        async for page in pages:
+            found += page.requests
+            if sum(each.is_due for each in found) >= most_due:
+                break
     return found

@@ -14,15 +14,11 @@ from aquifer_storage.domain.maintenance.last_batch import LastBatch
 from aquifer_storage.domain.wal.keys import WalAddress
 
 
-class BindingUnsupportedError(Exception):
-    """The metadata service predates store bindings, as it may during a rolling upgrade."""
-
-
 class MetadataView(BulkDeletion, Protocol):
     """The calls to the metadata service. The contract of RemoteStoreService describes them in full."""
 
     async def binding(self) -> StoreBinding | None:
-        """The store that metadata describes; may raise `BindingUnsupportedError`."""
+        """The store that metadata describes."""
 
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         """Replace the expected binding, or raise `ConcurrentUpdateError`."""
@@ -33,8 +29,8 @@ class MetadataView(BulkDeletion, Protocol):
     async def new_store_id(self, location: str, expected: StoreBinding | None) -> str:
         """The id for a store that has none, or raise `ConcurrentUpdateError` if the binding has changed."""
 
-    async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState | None:
-        """The cluster's identity, and whether it has this topic; None from an older service."""
+    async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState:
+        """The cluster's identity, and whether it has this topic."""
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
         """Tells a new database whether the store holds other clusters."""

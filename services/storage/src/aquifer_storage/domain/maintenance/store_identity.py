@@ -20,7 +20,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 
-from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError, MetadataView
+from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.maintenance.store_places import MAX_PLACES, Places, StorePlaces
 from aquifer_storage.domain.maintenance.store_sample import StoreSampler
 from aquifer_storage.domain.manifest.json_fields import JsonFields
@@ -95,12 +95,7 @@ class StoreIdentity:
     async def refresh(self) -> None:
         """Compare again, and bind the store if metadata has none."""
         async with self._lock:
-            try:
-                mismatch = await self._compare()
-            except BindingUnsupportedError:
-                mismatch = self.mismatch
-                if not self._has_result:
-                    logger.warning("store_not_verified", remedy="upgrade the metadata service")
+            mismatch = await self._compare()
             if mismatch and not self.mismatch and self._has_result:
                 logger.error("store_mismatch", error=mismatch)
             self.mismatch, self._has_result = mismatch, True

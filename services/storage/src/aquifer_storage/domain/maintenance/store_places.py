@@ -48,7 +48,7 @@ class StorePlaces:
         return hashlib.sha256(f"{self._address} {times_ms}".encode()).hexdigest()[:32]
 
     async def read(self) -> Places:
-        """Returns the record. It is empty if the store has none, as after an upgrade, or if it is corrupt."""
+        """Returns the record. It is empty if the store has none yet, or if it is corrupt."""
         try:
             document = json.loads(await self._objects.get(self._key))
             return Places(

@@ -19,15 +19,15 @@ from aquifer_storage.domain.manifest.model import BundlePart, Manifest, PartLoca
 from aquifer_storage.domain.transform.envelope import Envelope, WrappedKey
 
 FORMAT_VERSION: Final = 4
-"""The newest readable version. Version 1 is written where possible, for older services."""
+"""The newest readable version. A manifest gets the lowest version that describes its segment."""
 LARGEST_MARK_BYTES: Final = 512
 """Size threshold: failed-copy markers are smaller, manifests larger."""
 _WITHOUT_BUNDLE: Final = 1
 _WITH_BUNDLE: Final = 2
 _COMPACTED: Final = 3
-"""The version of compacted segments, with or without a bundle. An older service must not take one for a full copy."""
+"""The version of compacted segments, with or without a bundle. No reader may take one for a full copy."""
 _RESTORED: Final = 4
-"""The version of segments restored from the trash, with or without a bundle. An older service would look for the data beside the manifest, and take a mark for a failed copy's."""
+"""The version of segments restored from the trash, with or without a bundle. Their data is not beside the manifest, and their marks are not those of failed copies."""
 _MAX_BUNDLE_BYTES: Final = (1 << 31) - 1
 _MAX_LOG_BYTES: Final = 1 << 62
 """The sizes of a segment's objects must add up within 64 bits."""

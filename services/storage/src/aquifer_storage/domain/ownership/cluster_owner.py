@@ -80,7 +80,7 @@ class ClusterOwner:
         """Compares the record with metadata, and records whether the cluster is running."""
         async with self._lock:
             state = await self._metadata.owner()
-            if state is not None and state.is_new:
+            if state.is_new:
                 stored = await self._clusters.ids()
                 is_used = bool(stored) and state.cluster_id not in stored
                 await self._metadata.admit(state.cluster_id, store_is_used=is_used)
@@ -88,11 +88,11 @@ class ClusterOwner:
             if state != self._state:
                 self._topics.clear()
             self._state = state
-            if self._held and not (state and state.running and state.cluster_id == self._held):
+            if self._held and not (state.running and state.cluster_id == self._held):
                 await self._release(self._held)
-            stored_record = None if state is None else await self._read(state)
+            stored_record = await self._read(state)
             self._has_result = True
-            if state is not None and state.running and self.fenced is None:
+            if state.running and self.fenced is None:
                 await self._hold(state, stored_record)
 
     async def of_topic(self, topic_id: KafkaUuid) -> SegmentOwner | None:
@@ -103,8 +103,6 @@ class ClusterOwner:
             state = await self._metadata.owner(topic_id)
         except AquiferError as error:
             logger.warning("segment_owner_unknown", topic_id=str(topic_id), error=error.message)
-            return None
-        if state is None:
             return None
         owner = SegmentOwner(cluster_id=state.cluster_id, external=not state.has_topic)
         self._topics[topic_id] = owner
@@ -118,7 +116,7 @@ class ClusterOwner:
         with suppress(AquiferError, TimeoutError):
             async with asyncio.timeout(_CLOSE_STEP_S):
                 state = await self._metadata.owner()
-            if state is not None and state.running and state.cluster_id == self._held:
+            if state.running and state.cluster_id == self._held:
                 successor = _VACANT
         with suppress(AquiferError, TimeoutError):
             async with asyncio.timeout(_CLOSE_STEP_S):
@@ -156,7 +154,7 @@ class ClusterOwner:
         if stored is not None and stored.record.challenged:
             # The brokers may have stopped, and the challenge been made, since `state` was read.
             again = await self._metadata.owner()
-            if again is None or not again.running or again.cluster_id != state.cluster_id:
+            if not again.running or again.cluster_id != state.cluster_id:
                 return
             logger.warning("recovery_refused", cause="this cluster is running")
         elif stored is not None and stored.record.holder not in ("", _VACANT):

@@ -1,7 +1,9 @@
 """Deletes the objects of a segment, on proof that Aquifer wrote them.
 
 Metadata may describe segments of another plugin, and Aiven's plugin stores `.log` and `.indexes` under exactly our keys. The proof is an
-object's stamp or, for unstamped objects (written by release 0.1.0, or copied without their metadata), our manifest beside them.
+object's stamp or, for unstamped objects (such as those copied without their metadata), our manifest beside them.
+
+Stored by 0.1.0: objects without a stamp.
 """
 
 from typing import Final
@@ -17,7 +19,7 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 logger = structlog.get_logger(__name__)
 
 SWEEP_REASON: Final = "left over"
-"""The reason in the sweep's markers. They prove nothing: release 0.1.0 also wrote them beside other programs' objects."""
+"""The reason in the sweep's markers. They prove nothing. Stored by 0.1.0: such markers beside other programs' objects."""
 
 
 class SegmentDeleter:
