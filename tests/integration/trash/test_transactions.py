@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
-from aquifer_broker.transactions import coordinator_client, last_ended, markers, transitions
+from aquifer_broker.transactions import last_ended, transitions
 from aquifer_broker.transactions.hanging import HangingTransactions
 from aquifer_broker.transactions.markers import MarkerSender
 from aquifer_core.cluster_metadata.topology import NewTopic
@@ -304,20 +304,6 @@ async def test_a_batch_is_not_verified_for_another_topic_of_its_name(site):
     assert await producer.produce("t", b"refused") is ErrorCode.invalid_txn_state
     await site.finish(producer, commit=False)
     await site.transact(producer, b"committed", commit=True)
-    assert await site.visible() == [b"committed"]
-
-
-@pytest.mark.wide
-@pytest.mark.parametrize("protocol", [1, 2])
-async def test_brokers_of_an_earlier_release_get_requests_by_name(site, monkeypatch, protocol):
-    for module in (coordinator_client, markers):
-        monkeypatch.setattr(module, "TOPIC_IDS_FEATURE", "a feature that no broker has")
-    await site.add_topic()
-    producer = await site.producer(coordinated_by=2, protocol=protocol)
-
-    await site.transact(producer, b"aborted", commit=False)
-    await site.transact(producer, b"committed", commit=True)
-
     assert await site.visible() == [b"committed"]
 
 

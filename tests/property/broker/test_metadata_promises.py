@@ -14,7 +14,6 @@ from aquifer_broker.protocol.codec import decode_response, encode
 from aquifer_broker.protocol.pacing import Pace
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.topology import (
-    DECLARED_FACTOR_FEATURE,
     NO_LEADER,
     WITHDRAWN_FEATURE,
     Endpoint,
@@ -190,20 +189,6 @@ async def test_every_client_sees_the_declared_factor_as_far_as_there_are_brokers
                 assert len(replicas) == len(able & set(replicas)) == min(int(factor), len(able))
                 assert (replicas[0], replicas) == (each["leader_id"], each["isr_nodes"])
         await change_a_broker(rng, metadata, view, running)
-
-
-async def test_a_home_of_0_4_0_is_shown_with_every_broker_that_it_redirects_to():
-    metadata, view = InMemoryClusterMetadata(), ClusterView()
-    older = tuple({*HOME_FEATURES} - {DECLARED_FACTOR_FEATURE})
-    for broker_id, zone in enumerate(ZONES, 1):
-        await join(metadata, broker_id, zone, older if broker_id == 1 else HOME_FEATURES)
-    await metadata.create_topics(
-        [NewTopic(name="t", num_partitions=3, replication_factor=1, configs=COORDINATED)]
-    )
-    view.apply(await snapshot(metadata))
-    _, partitions = await described(new_handler(view), None)
-    shown = {each["leader_id"]: set(each["replica_nodes"]) for each in partitions.values()}
-    assert shown == {1: {1, 2, 3}, 2: {2}, 3: {3}}
 
 
 async def test_a_broker_that_leaves_changes_the_shown_replicas_of_few_partitions(monkeypatch):

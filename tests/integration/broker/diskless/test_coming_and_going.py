@@ -161,7 +161,7 @@ async def test_a_broker_without_metadata_refuses_clients_once_the_others_have_go
         lambda: all(c.config.node_id in each.view.brokers for each in cluster.nodes.values())
     )
     await link.refuse()
-    monkeypatch.setattr(c._exclusion, "is_lease_overdue", lambda _: not link._is_accepting)
+    monkeypatch.setattr(c._exclusion, "_is_lease_overdue", lambda _: not link._is_accepting)
     await c._exclusion._ask_witnesses()
     assert not c._exclusion._is_unlisted
 

@@ -5,7 +5,6 @@ import signal
 from contextlib import asynccontextmanager
 
 import pytest
-from aquifer_broker.app import node as node_module
 from aquifer_broker.replication import departure
 from aquifer_core.cluster_metadata.topology import NewTopic
 from fixtures.broker.node_cluster import NodeCluster
@@ -131,20 +130,6 @@ async def test_a_broker_that_does_not_answer_is_not_counted_on(cluster, logged, 
         await cut_off(2)
         await eventually(shutdown.done)
     assert logged("no_other_broker_keeps_running")
-
-
-async def test_brokers_of_an_earlier_release_count_as_running(cluster, logged, monkeypatch):
-    with monkeypatch.context() as earlier:
-        earlier.setattr(node_module, "DEPARTURE_FEATURE", "another")
-        earlier.setattr(departure.Departure, "describe_intent", None)
-        await cluster.start(2, 3)
-    await cluster.start(1, **PATIENT)
-    await create(cluster, 1, 2, 3)
-    await cluster.stop(3)
-    await until_isr(cluster, 1, 2)
-    async with stopping(cluster, 1):
-        [event] = await eventually(lambda: logged(WAITS))
-    assert event["awaited_brokers"] == [3]
 
 
 async def test_a_partition_without_a_spare_replica_is_not_waited_for(cluster, logged):

@@ -283,19 +283,3 @@ async def test_a_cold_read_stops_at_a_transaction_whose_marker_is_not_restored_y
         await hanging(cluster.nodes[1])
         await eventually(lambda: cluster.nodes[1].services.logs.get("t", 0).last_stable_offset > 2)
         assert await read_committed(bootstrap(cluster.nodes[1]), "t") == [b"before", b"after"]
-
-
-@pytest.mark.wide
-async def test_a_leader_that_is_not_upgraded_gets_kafkas_request(node_cluster, monkeypatch):
-    await node_cluster.create(1)
-    monkeypatch.setattr("aquifer_broker.transactions.markers.CHECKED_MARKERS_FEATURE", "later")
-    producer = WireProducer(node_cluster.any.port("PLAINTEXT"), id_coordinated_by(2))
-    assert not await producer.init()
-    await producer.send("t", b"committed")
-    await finish(producer, commit=True)
-
-    assert await read_committed(node_cluster.bootstrap, "t") == [b"committed"]
-    state = await node_cluster.nodes[2].services.transactions.coordinator.describe(
-        producer.transactional_id
-    )
-    assert not state.last_ended

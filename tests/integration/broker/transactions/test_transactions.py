@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.transitions import LAST_EPOCH
-from aquifer_core.cluster_metadata.topology import BrokerInfo, NewTopic
+from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.cluster_metadata.transactions import TransactionPhase
 from aquifer_core.errors import ConcurrentUpdateError
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
@@ -225,13 +225,3 @@ async def test_a_recreated_topic_gets_neither_marker_nor_offset(postgres_broker)
     await producer.until_state("CompleteCommit")
     assert node.services.logs.get("t", 0).log_end_offset == 0
     assert await producer.offset("g", "t") == -1
-
-
-async def test_transactions_wait_for_the_last_broker_to_be_upgraded(broker, cluster_metadata):
-    await cluster_metadata.register_broker(BrokerInfo(broker_id=2, incarnation="old"))
-    await eventually(lambda: 2 in broker.view.brokers)
-    found = await Probe(broker.port("PLAINTEXT"), "").ask(
-        None, ApiKey.FIND_COORDINATOR, 3, key="x", key_type=1
-    )
-    assert found.error_code is ErrorCode.coordinator_not_available
-    assert "upgraded" in found.error_message

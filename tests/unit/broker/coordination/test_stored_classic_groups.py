@@ -9,7 +9,6 @@ from dataclasses import replace
 from functools import wraps
 
 import pytest
-from aquifer_broker.cluster.errors import GroupStatesUnsupportedError
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.coordination.assigned import document
@@ -422,33 +421,14 @@ async def test_a_large_group_works_and_no_earlier_generation_comes_back(cluster,
 
 
 @virtually
-async def test_a_broker_of_an_earlier_release_reads_an_empty_consumer_group(cluster):
-    """Such a broker deletes the row when a classic member joins."""
+async def test_a_group_stored_by_0_7_0_is_not_taken_for_a_consumer_group(cluster):
     a, _ = await cluster.pair()
     stored = await cluster.store.get(G)
-    values = json.loads(stored.document)
-    del values["classic"]
-    assert values == {"type": "consumer", "epoch": 0, "assignor": "", "inputs": "", "members": []}
-    await cluster.start(2)
-    await cluster.store.put(G, StoredGroup(), stored.version, cluster.here.coordination(G))
-    await cluster.kill(2)
-    assert await a.beat() is UNKNOWN
-
-
-@virtually
-async def test_groups_work_with_a_metadata_service_that_cannot_store_them(cluster):
-    async def unsupported(*_):
-        raise GroupStatesUnsupportedError("upgrade")
-
-    put, cluster.put = cluster.put, unsupported
-    [a] = await cluster.form(Client(cluster, "a"))
-    await a.leave()
-    assert await cluster.here.delete(G) is NONE
-    [b] = await cluster.form(Client(cluster, "b"))
-    cluster.put = put
-    await cluster.form(b)
+    beside = {"type": "consumer", "epoch": 0, "assignor": "", "inputs": "", "members": []}
+    old = StoredGroup(1, json.dumps(beside | json.loads(stored.document)))
+    await cluster.store.put(G, old, stored.version, cluster.here.coordination(G))
     await cluster.restart()
-    assert await b.beat() is NONE
+    assert await a.beat() is NONE
 
 
 @virtually

@@ -7,13 +7,12 @@ from aquifer_broker.peers.reachability import must_yield
 from aquifer_core.cluster_metadata.topology import (
     MISSED_BROKER,
     WITHDRAWN_FEATURE,
-    YIELDING_FEATURE,
     BrokerInfo,
     ClusterUpdate,
 )
 
 GROUPS = [f"g{number}" for number in range(20)]
-SERVING, WITHDRAWN, OLD = (YIELDING_FEATURE,), (YIELDING_FEATURE, WITHDRAWN_FEATURE), ()
+SERVING, WITHDRAWN = (), (WITHDRAWN_FEATURE,)
 
 
 def brokers(*features):
@@ -49,10 +48,8 @@ def test_the_worse_connected_of_two_serving_brokers_yields(features, yielding):
     assert [each.broker_id for each in cluster if must_yield(each, cluster)] == yielding
 
 
-@pytest.mark.parametrize(
-    ("other", "coordinators"), [(SERVING, {2}), (WITHDRAWN, {1, 2}), (OLD, {1, 2})]
-)
-def test_groups_leave_a_withdrawn_broker_if_all_agree_and_another_serves(other, coordinators):
+@pytest.mark.parametrize(("other", "coordinators"), [(SERVING, {2}), (WITHDRAWN, {1, 2})])
+def test_groups_leave_a_withdrawn_broker_if_another_serves(other, coordinators):
     _, placement = placed(WITHDRAWN, other)
     assert {placement.coordinator(each).broker_id for each in GROUPS} == coordinators
 

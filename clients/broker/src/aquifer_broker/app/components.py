@@ -75,7 +75,6 @@ async def start_components(
     if served := replica or (remote.tiering if remote else None):
         name = f"broker {base.config.node_id}"
         served.broker_logs.sign_in_findings = lambda: security.findings(name)
-        served.broker_logs.declare_starts = base.logs.declare_starts
     replication = ReplicaManager(
         base.config.read(ReplicationSettings),
         view=base.view,

@@ -59,7 +59,8 @@ async def wait_for_dns_caches(
             is_forgotten = bool(own) and last.reported_ago_ms > 2 * wait_ms
             return not (is_forgotten or any(map(_is_own, hosts)))
         if own:
-            return is_known  # A broker of release 0.6.0 or earlier has recorded no address.
+            # The roster has no former address, so a broker that has run before may have moved.
+            return is_known
         return await leads_nowhere(host, listener.port, _ANSWER_S)
 
     if wait_ms and not is_alone() and await has_moved():

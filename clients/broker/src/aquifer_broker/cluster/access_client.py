@@ -7,7 +7,6 @@ from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlSer
 from aquifer_core.bounds.access import ACCESS_CHANGE
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
-from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert.access import (
@@ -18,7 +17,6 @@ from aquifer_rpc.convert.access import (
     quota_key_from_pb,
     quota_to_pb,
 )
-from aquifer_rpc.errors import if_unimplemented
 
 _DEADLINE_S: Final = 20.0
 
@@ -34,13 +32,11 @@ class GrpcAccessStore:
         acls: list[Acl] = []
         credentials: list[ScramCredential] = []
         part = None
-        remedy = "the metadata service cannot store ACLs or SCRAM credentials; upgrade it first"
-        with if_unimplemented(InvalidConfigurationError(remedy)):
-            async for part in call_stream(
-                self._stub.SyncAccessControl, request, deadline_s=_DEADLINE_S
-            ):
-                acls += map(acl_from_pb, part.acls)
-                credentials += map(credential_from_pb, part.credentials)
+        async for part in call_stream(
+            self._stub.SyncAccessControl, request, deadline_s=_DEADLINE_S
+        ):
+            acls += map(acl_from_pb, part.acls)
+            credentials += map(credential_from_pb, part.credentials)
         if part is None:
             return None
         return AccessState(
@@ -61,17 +57,11 @@ class GrpcAccessStore:
         await call_unary(self._stub.AlterAccessControl, request, deadline_s=_DEADLINE_S)
 
     async def sync_quotas(self, cached_version: int | None) -> QuotaState | None:
-        """A metadata service before 0.3.0 has no quotas, and counts as unchanged."""
         request = pb.SyncClientQuotasRequest(cached_version=cached_version)
         quotas: dict[QuotaKey, float] = {}
         part = None
-        with if_unimplemented():
-            async for part in call_stream(
-                self._stub.SyncClientQuotas, request, deadline_s=_DEADLINE_S
-            ):
-                quotas |= {
-                    quota_key_from_pb(quota): quota.bytes_per_second for quota in part.quotas
-                }
+        async for part in call_stream(self._stub.SyncClientQuotas, request, deadline_s=_DEADLINE_S):
+            quotas |= {quota_key_from_pb(quota): quota.bytes_per_second for quota in part.quotas}
         return None if part is None else QuotaState(version=part.version, quotas=quotas)
 
     async def alter_quotas(self, changes: QuotaChanges) -> None:
@@ -79,6 +69,4 @@ class GrpcAccessStore:
             changes=[quota_to_pb(*change) for change in changes.items()]
         )
         ACCESS_CHANGE.check(request.ByteSize())
-        remedy = "the metadata service cannot store client quotas; upgrade it first"
-        with if_unimplemented(InvalidRequestError(remedy)):
-            await call_unary(self._stub.AlterClientQuotas, request, deadline_s=_DEADLINE_S)
+        await call_unary(self._stub.AlterClientQuotas, request, deadline_s=_DEADLINE_S)

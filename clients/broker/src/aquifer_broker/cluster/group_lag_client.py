@@ -8,14 +8,13 @@ from aquifer_core.cluster_metadata.lag import EndOffsets, GroupLag, LagKind, Lag
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import if_unimplemented
 
 _DEADLINE_S: Final = 10.0
 _KINDS: Final = {LagKind.CONSUMER: pb.LAG_KIND_CONSUMER, LagKind.SHARE: pb.LAG_KIND_SHARE}
 
 
 class GrpcGroupLag:
-    """Asks the metadata service for lag. One before 0.3.0 reports none."""
+    """Asks the metadata service for lag."""
 
     def __init__(self, channel: Channel) -> None:
         self._stub = GroupLagServiceStub(channel)
@@ -34,11 +33,9 @@ class GrpcGroupLag:
             ],
             limit=limit,
         )
-        response = pb.SummarizeGroupLagResponse()
-        with if_unimplemented():
-            response = await call_unary(
-                self._stub.SummarizeGroupLag, request, deadline_s=_DEADLINE_S, retry=False
-            )
+        response = await call_unary(
+            self._stub.SummarizeGroupLag, request, deadline_s=_DEADLINE_S, retry=False
+        )
         return LagSummary(
             largest=tuple(
                 GroupLag(group.group_id, KafkaUuid.parse(group.topic_id), group.lag)
@@ -48,11 +45,9 @@ class GrpcGroupLag:
         )
 
     async def _consumed(self, kind: LagKind, topic_ids: list[KafkaUuid]) -> list[KafkaUuid]:
-        """The topics in which a group has a position; all of them with a service before 0.5.0."""
+        """The topics in which a group has a position."""
         request = pb.ListConsumedTopicsRequest(kind=_KINDS[kind], topic_ids=map(str, topic_ids))
-        with if_unimplemented():
-            response = await call_unary(
-                self._stub.ListConsumedTopics, request, deadline_s=_DEADLINE_S, retry=False
-            )
-            return list(map(KafkaUuid.parse, response.topic_ids))
-        return topic_ids
+        response = await call_unary(
+            self._stub.ListConsumedTopics, request, deadline_s=_DEADLINE_S, retry=False
+        )
+        return list(map(KafkaUuid.parse, response.topic_ids))

@@ -12,36 +12,29 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.cluster import coordination_to_pb
 from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_pages
-
-from aquifer_broker.cluster.errors import GroupStatesUnsupportedError
 
 _DEADLINE_S: Final = 5.0
 
 
 class GrpcGroupStateStore:
-    """Implements GroupStateStore. A metadata service of 0.1.0 counts as having no groups, so classic groups keep working."""
+    """Implements GroupStateStore."""
 
     def __init__(self, channel: Channel) -> None:
         self._stub = GroupStateServiceStub(channel)
 
     async def group_ids(self) -> list[str]:
-        with if_unimplemented():
-            return await read_pages(
-                self._stub.ListGroupStates,
-                lambda last: pb.ListGroupStatesRequest(page_size=PAGE_SIZE, after=last),
-                "group_ids",
-                _DEADLINE_S,
-            )
-        return []
+        return await read_pages(
+            self._stub.ListGroupStates,
+            lambda last: pb.ListGroupStatesRequest(page_size=PAGE_SIZE, after=last),
+            "group_ids",
+            _DEADLINE_S,
+        )
 
     async def get(self, group_id: str) -> StoredGroup:
         request = pb.GetGroupStateRequest(group_id=group_id)
-        with if_unimplemented():
-            response = await call_unary(self._stub.GetGroupState, request, deadline_s=_DEADLINE_S)
-            return StoredGroup(response.version, response.document)
-        return StoredGroup()
+        response = await call_unary(self._stub.GetGroupState, request, deadline_s=_DEADLINE_S)
+        return StoredGroup(response.version, response.document)
 
     async def put(
         self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
@@ -53,9 +46,7 @@ class GrpcGroupStateStore:
             expected_version=expected_version,
             coordinator=coordination_to_pb(coordination),
         )
-        remedy = "upgrade the metadata service to use this group type"
-        with if_unimplemented(GroupStatesUnsupportedError(remedy)):
-            await call_unary(self._stub.PutGroupState, request, deadline_s=_DEADLINE_S)
+        await call_unary(self._stub.PutGroupState, request, deadline_s=_DEADLINE_S)
 
     async def shares(self, group_id: str) -> list[ShareState]:
         states = await read_pages(

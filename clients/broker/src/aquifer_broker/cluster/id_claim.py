@@ -52,11 +52,11 @@ class BrokerIdClaim:
         """
         online = [path for path, _, is_online in self._logs.log_dir_states() if is_online]
         self._lock_id = await on_disk(lock_id, online)
-        if (lease_ms := await acquire_id(self._claim)) is not None:
-            interval_s = lease_ms / 1000 / RENEWALS_PER_LEASE
-            await self._running.enter_async_context(
-                SupervisedLoop("id claim", self._claim, interval_s=interval_s, backoff_max_s=1.0)
-            )
+        lease_ms = await acquire_id(self._claim)
+        interval_s = lease_ms / 1000 / RENEWALS_PER_LEASE
+        await self._running.enter_async_context(
+            SupervisedLoop("id claim", self._claim, interval_s=interval_s, backoff_max_s=1.0)
+        )
         return self
 
     async def __aexit__(self, *exc: object) -> None:
@@ -66,7 +66,7 @@ class BrokerIdClaim:
         """Stops renewing, for when the broker has a lease. Idempotent."""
         await self._running.aclose()
 
-    async def _claim(self) -> int | None:
+    async def _claim(self) -> int:
         return await self._metadata.claim_broker_id(
             self._broker_id, self._incarnation, self._lock_id
         )

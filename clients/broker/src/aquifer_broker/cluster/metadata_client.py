@@ -9,7 +9,6 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadat
 from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.lag import EndOffsets, LagKind, LagSummary
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
-from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
@@ -28,7 +27,6 @@ from aquifer_rpc.convert.cluster import (
     replica_report_to_pb,
     topic_result_from_pb,
 )
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets, read_pages
 from aquifer_rpc.transaction_client import GrpcTransactionLog
 
@@ -62,23 +60,17 @@ class GrpcClusterMetadata:
 
     async def allocate_broker_id(self) -> int:
         request = pb.AllocateBrokerIdRequest()
-        remedy = "the metadata service predates broker.stateless=true; upgrade it first"
-        with if_unimplemented(InvalidConfigurationError(remedy)):
-            answer = await call_unary(
-                self._stub.AllocateBrokerId, request, deadline_s=_LEASE_DEADLINE_S
-            )
+        answer = await call_unary(
+            self._stub.AllocateBrokerId, request, deadline_s=_LEASE_DEADLINE_S
+        )
         return answer.broker_id
 
-    async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
+    async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int:
         request = pb.ClaimBrokerIdRequest(
             broker_id=broker_id, incarnation=incarnation, lock_id=lock_id
         )
-        with if_unimplemented():
-            answer = await call_unary(
-                self._stub.ClaimBrokerId, request, deadline_s=_LEASE_DEADLINE_S
-            )
-            return answer.lease_ms
-        return None
+        answer = await call_unary(self._stub.ClaimBrokerId, request, deadline_s=_LEASE_DEADLINE_S)
+        return answer.lease_ms
 
     async def register_broker(self, broker: topology.BrokerInfo) -> topology.Lease:
         defaults = broker.topic_defaults

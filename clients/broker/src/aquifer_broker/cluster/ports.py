@@ -88,14 +88,10 @@ class ClusterMetadata(OffsetStore, Protocol):
         """The state of consumer and share groups."""
 
     async def allocate_broker_id(self) -> int:
-        """Allocates an id for a stateless broker, which no other process has or gets.
+        """Allocates an id for a stateless broker, which no other process has or gets."""
 
-        Raises:
-            InvalidConfigurationError: The service is older than 0.3.0.
-        """
-
-    async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
-        """Reserves the id for a starting process and returns for how many ms; None if the service is older than 0.3.0. Idempotent.
+    async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int:
+        """Reserves the id for a starting process and returns for how many ms. Idempotent.
 
         Raises:
             PreconditionError: A process with other locks has the id (STALE_BROKER_EPOCH).
@@ -133,7 +129,7 @@ class ClusterMetadata(OffsetStore, Protocol):
     async def creation_defaults(self) -> dict[str, int]:
         """The cluster's `num.partitions` and `default.replication.factor`.
 
-        They are missing while the service or a broker is older than 0.4.0.
+        One is missing if the service has no override for it and cannot tell it from the registered brokers.
         """
 
     async def create_topics(

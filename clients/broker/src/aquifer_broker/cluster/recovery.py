@@ -16,7 +16,6 @@ from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary, call_upload
-from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.dirs.inventory import take_inventory
@@ -51,11 +50,9 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
         log = logger.debug if attempt % _ATTEMPTS_PER_LOG_LINE else logger.warning
         try:
             response = await _send(channel, request)
+        except InvalidRequestError:
+            raise
         except AquiferError as error:
-            if is_unimplemented(error) and _fits_one_message(request):
-                return
-            if isinstance(error, InvalidRequestError):
-                raise
             log("waiting_for_metadata", error=str(error))
         else:
             if not response.awaited_brokers:
@@ -72,13 +69,9 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
             await on_disk(require_check, directory)
 
 
-def _fits_one_message(request: pb.ReportLocalLogsRequest) -> bool:
-    return request.ByteSize() <= _MESSAGE_BYTES
-
-
 async def _send(channel: Channel, request: pb.ReportLocalLogsRequest) -> pb.ReportLocalLogsResponse:
     stub = ClusterRecoveryServiceStub(channel)
-    if _fits_one_message(request):
+    if request.ByteSize() <= _MESSAGE_BYTES:
         return await call_unary(stub.ReportLocalLogs, request)
 
     async def parts() -> AsyncIterator[pb.ReportLocalLogsInPartsRequest]:

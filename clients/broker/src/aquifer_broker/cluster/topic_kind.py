@@ -11,13 +11,7 @@ from enum import Enum, auto
 from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import is_replica_topic
-from aquifer_core.cluster_metadata.topology import (
-    DECLARED_FACTOR_FEATURE,
-    NO_LEADER,
-    BrokerInfo,
-    PartitionInfo,
-    TopicInfo,
-)
+from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.cluster_metadata.zones import (
     ZoneChange,
     by_zone,
@@ -251,8 +245,7 @@ class _Coordinated(TopicKind):
         """
         zones = tail_brokers(view, listener)
         nearby = zones.get(client_rack(view, client_id) or "")
-        brokers = view.brokers
-        spares, factor = _Spares(brokers, topic.configs), declared_factor(topic.configs)
+        spares, factor = _Spares(view.brokers, topic.configs), declared_factor(topic.configs)
 
         def place(info: PartitionInfo) -> PartitionInfo:
             if info.leader == NO_LEADER or (not zones and spares.count <= 1):
@@ -264,10 +257,7 @@ class _Coordinated(TopicKind):
             else:
                 others = (zone_broker(topic.name, info, ids) for ids in zones.values())
                 listed = [*dict.fromkeys((info.leader, *sorted(others)))]
-            # A home of 0.4.0 would redirect a consumer forever to a broker that is not listed.
-            home = brokers.get(info.leader)
-            is_exact = factor and home and DECLARED_FACTOR_FEATURE in home.features
-            count = spares.count if is_exact else max(len(listed), spares.count)
+            count = spares.count if factor else max(len(listed), spares.count)
             replicas = (*dict.fromkeys((*listed, *spare)),)[:count]
             return replace(info, replicas=replicas, isr=replicas)
 

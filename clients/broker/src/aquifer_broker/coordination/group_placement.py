@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection
 from typing import Final
 
-from aquifer_core.cluster_metadata.topology import YIELDING_FEATURE, BrokerInfo, Coordination
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Coordination
 from aquifer_core.cluster_metadata.zones import serving
 from kio.schema.errors import ErrorCode
 
@@ -85,9 +85,7 @@ class GroupPlacement:
         )
 
     def _candidates(self) -> dict[int, BrokerInfo]:
-        live = self._view.live_brokers()
-        if all(YIELDING_FEATURE in broker.features for broker in live):
-            live = serving(live, coordinated=False)
+        live = serving(self._view.live_brokers(), coordinated=False)
         return {broker.broker_id: broker for broker in live}
 
     def _brokers_changed(self, change: ClusterChange) -> None:

@@ -46,7 +46,7 @@ from aquifer_broker.replication.replica import Replica
 logger = structlog.get_logger(__name__)
 
 _CACHE_DIRECTORY: Final = "diskless.cache"
-# A broker of 0.3.0 may have left its files of coordinated partitions there.
+# Stored by 0.3.0: copies of the WAL files of coordinated partitions, in this directory.
 _COPIES_DIRECTORY: Final = "diskless.copies"
 _INTERVAL_S: Final = 1.0
 _DRAIN_S: Final = 2.0

@@ -130,7 +130,7 @@ class Withdrawal:
         return [broker for broker in others if not broker.is_withdrawn]
 
     async def _works_elsewhere(self, name: str) -> bool | None:
-        """Whether another broker's probe succeeds; None if some are silent instead. Brokers before 0.4.0 refuse the request."""
+        """Whether another broker's probe succeeds; None if some are silent instead."""
         others = self._others()
         witnesses = random.sample(others, min(len(others), _WITNESSES))
         answers = await asyncio.gather(*(self._ask(broker.broker_id, name) for broker in witnesses))

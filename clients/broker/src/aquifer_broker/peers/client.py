@@ -235,7 +235,7 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
         broker = self._view.brokers.get(broker_id)
         endpoint = self.endpoint_of(broker) if broker is not None else None
         if endpoint is None:
-            raise ConnectionError("it has registered no inter-broker listener; start or upgrade it")
+            raise ConnectionError("it has registered no inter-broker listener; start it")
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 _, connection = await asyncio.get_running_loop().create_connection(

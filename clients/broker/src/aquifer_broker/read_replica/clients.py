@@ -25,7 +25,7 @@ from aquifer_core.cluster_metadata.read_replica import (
     SourceTopic,
     SourceTopics,
 )
-from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
+from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
@@ -36,7 +36,6 @@ from aquifer_rpc.convert.read_replica import (
     source_topic_from_pb,
     source_topic_to_pb,
 )
-from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.kafka_reports import replicas_of
 
 from aquifer_broker.replication.source_log import MeasuredEnd
@@ -48,8 +47,6 @@ if TYPE_CHECKING:
 
 _DEADLINE_S: Final = 10.0
 _ENDS_DEADLINE_S: Final = 4.0
-_HOME_LAG_S: Final = 1.0
-"""On a broker of release 0.4.0, the log end of a coordinated partition can trail the acknowledged records."""
 _ALTER_DEADLINE_S: Final = 30.0
 
 LogEnds = dict[tuple[str, int], int]
@@ -71,9 +68,8 @@ class SourceClient:
         stream = call_stream(
             self._stub.ListSourceTopics, request, deadline_s=_DEADLINE_S, retry=False
         )
-        with if_unimplemented(_too_old("remote.log.metadata.endpoints")):
-            async with aclosing(stream):
-                pages = [page async for page in stream]
+        async with aclosing(stream):
+            pages = [page async for page in stream]
         topics = tuple(source_topic_from_pb(topic) for page in pages for topic in page.topics)
         return SourceTopics(pages[0].cluster_id, pages[0].apache_kafka, topics)
 
@@ -95,17 +91,13 @@ class SourceClient:
         return ranges
 
     async def changes(self, cursor: int) -> SourceChanges:
-        """See `ListSourceChanges`. With a service of release 0.4.0, any partition may have changed."""
+        """See `ListSourceChanges`."""
         request = pb.ListSourceChangesRequest(cursor=cursor)
-        with if_unimplemented():
-            response = await call_unary(
-                self._stub.ListSourceChanges, request, deadline_s=_DEADLINE_S, retry=False
-            )
-            changed = zip(
-                map(KafkaUuid.parse, response.topic_ids), response.partitions, strict=True
-            )
-            return SourceChanges(response.cursor, None if response.everything else tuple(changed))
-        return SourceChanges(0, None)
+        response = await call_unary(
+            self._stub.ListSourceChanges, request, deadline_s=_DEADLINE_S, retry=False
+        )
+        changed = zip(map(KafkaUuid.parse, response.topic_ids), response.partitions, strict=True)
+        return SourceChanges(response.cursor, None if response.everything else tuple(changed))
 
     async def measured_ends(
         self, partitions: Sequence[TopicIdPartition], reported_within_s: float
@@ -143,7 +135,7 @@ class SourceClient:
             return [
                 (
                     tip_from_pb(end.topic_id_partition),
-                    MeasuredEnd(end.leader_epoch, end.log_end_offset, asked_s - _HOME_LAG_S),
+                    MeasuredEnd(end.leader_epoch, end.log_end_offset, asked_s),
                 )
                 for end in response.ends
             ]
@@ -229,12 +221,11 @@ class ReadReplicaClient:
 
     async def source(self) -> str:
         """The cluster that the database follows; empty if none."""
-        with if_unimplemented(_too_old("aquifer.metadata.endpoints")):
-            response = await call_unary(
-                self._stub.DescribeReadReplica,
-                pb.DescribeReadReplicaRequest(),
-                deadline_s=_DEADLINE_S,
-            )
+        response = await call_unary(
+            self._stub.DescribeReadReplica,
+            pb.DescribeReadReplicaRequest(),
+            deadline_s=_DEADLINE_S,
+        )
         return response.source_cluster_id
 
     async def bind(self, source_cluster_id: str) -> None:
@@ -269,9 +260,3 @@ class ReadReplicaClient:
         """See `ReportReadReplica`."""
         request = pb.ReportReadReplicaRequest(report=report)
         await call_unary(self._stub.ReportReadReplica, request, deadline_s=_DEADLINE_S)
-
-
-def _too_old(key: str) -> InvalidConfigurationError:
-    return InvalidConfigurationError(
-        f"{key} does not lead to a metadata service that knows read replicas; correct it, or upgrade the service"
-    )

@@ -31,5 +31,5 @@ async def _cause(channel: Channel) -> str | None:
     except DeadlineExceededError:
         return "the source's storage service does not answer"
     except AquiferError:
-        return None  # It may be restarting, or older than 0.5.0. The probe decides.
+        return None  # It may be restarting. The probe decides.
     return None if trouble is None else f"the source's object store is unavailable: it {trouble}"

@@ -155,8 +155,6 @@ class Departure:
         return {broker.broker_id: intent for broker, intent in zip(others, intents, strict=True)}
 
     async def _ask(self, broker: BrokerInfo) -> Intent | None:
-        if DEPARTURE_FEATURE not in broker.features:
-            return Intent.RUNNING
         peer = self._peer(broker.broker_id, "departure")
         try:
             async with asyncio.timeout(_ANSWER_S):

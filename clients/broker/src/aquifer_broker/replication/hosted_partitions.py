@@ -630,7 +630,8 @@ class HostedPartitions:
             return False
         hosted = self._hosted.get(key)
         if hosted is not None and hosted.is_leader:
-            # Metadata replicas before 0.3.0 do not pass on that a leader is recovering.
+            # A log that is leading here already is not compared with remote storage again,
+            # even if its new epoch begins with a recovery.
             log.checked_epoch = info.leader_epoch
         if self._must_await_remote(log, info):
             self.awaited.add(

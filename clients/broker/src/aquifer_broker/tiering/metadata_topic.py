@@ -16,16 +16,10 @@ from aquifer_core.cluster_metadata.metadata_topic import (
     state_of,
 )
 from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo
-from aquifer_core.errors import (
-    AquiferError,
-    InvalidConfigurationError,
-    InvalidRequestError,
-    PreconditionError,
-)
+from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError, PreconditionError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.cluster import new_topic_to_pb
-from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata
@@ -102,12 +96,6 @@ class MetadataTopicKeeper:
             raise InvalidConfigurationError(error.message) from error
         except InvalidRequestError as error:
             raise InvalidConfigurationError(f"remote.log.metadata.topic.*: {error}") from error
-        except AquiferError as error:
-            if not is_unimplemented(error):
-                raise
-            raise InvalidConfigurationError(
-                f"the metadata service predates the metadata topic; upgrade it, or {USE_POSTGRESQL}"
-            ) from error
 
     async def _add_replicas(self) -> None:
         topic = find_metadata_topic(self._view.topics.values())

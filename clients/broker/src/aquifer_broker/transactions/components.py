@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Annotated
 
-from aquifer_core.cluster_metadata.transactions import TRANSACTIONS_FEATURE, TransactionLog
+from aquifer_core.cluster_metadata.transactions import TransactionLog
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -76,18 +76,6 @@ class Transactions:
         self.offsets = TransactionalOffsets(log, groups, self.coordinators)
         self.hanging = HangingTransactions(partitions, log, self.markers)
 
-    @property
-    def has_log(self) -> bool:
-        """Whether the metadata service stores transactions. One of 0.1.0 drops the features of a registration."""
-        return any(
-            TRANSACTIONS_FEATURE in broker.features for broker in self._view.brokers.values()
-        )
-
-    @property
-    def is_cluster_upgraded(self) -> bool:
-        """Whether every live broker serves transactions."""
-        return all(TRANSACTIONS_FEATURE in broker.features for broker in self._view.live_brokers())
-
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Runs timeouts, takeovers, expiry and the check for hanging transactions."""
@@ -117,9 +105,8 @@ class Transactions:
             await self.coordinator.close()
 
     async def _sweep(self) -> None:
-        if self.has_log and self._view.broker_epoch >= 0:
+        if self._view.broker_epoch >= 0:
             await self.coordinator.sweep()
 
     async def _expire(self) -> None:
-        if self.has_log:
-            await self._log.expire(expiry_time_ms(self._clock) - self.settings.id_expiration_ms)
+        await self._log.expire(expiry_time_ms(self._clock) - self.settings.id_expiration_ms)

@@ -13,7 +13,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.commits import EndRequest, Result
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.store import JournalStore
-from aquifer_rpc.errors import is_unimplemented
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import kind_of
@@ -80,8 +79,6 @@ class CoordinatedMarkers:
                 for log in await store.brief_logs(info.shard, keys)
             }
         except AquiferError as error:
-            if is_unimplemented(error):  # a service before 0.3.0, which has no journal
-                return {}
             logger.warning("deleted_logs_not_listed", error=str(error))
             return dict.fromkeys(partitions, MarkerResult(ErrorCode.coordinator_not_available))
         return await self.end(request, kept)

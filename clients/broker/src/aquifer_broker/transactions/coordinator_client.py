@@ -16,7 +16,7 @@ from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.coordinator import TransactionCoordinator
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
-from aquifer_broker.transactions.requests import TOPIC_IDS_FEATURE, PeerPool, by_topic
+from aquifer_broker.transactions.requests import PeerPool
 
 _DEADLINE_S: Final = 5.0
 
@@ -80,7 +80,12 @@ class CoordinatorClient:
         if broker_id == self._node_id:
             await self._local.add(key, producer, offsets=True)
             return
-        request = {**_identity(key, producer), "group_id": group_id}
+        request = {
+            "transactional_id": key,
+            "producer_id": producer.producer_id,
+            "producer_epoch": producer.epoch,
+            "group_id": group_id,
+        }
         async with asyncio.timeout(_DEADLINE_S):
             response = await self._peers.request(broker_id, ApiKey.ADD_OFFSETS_TO_TXN, 4, request)
         if response.error_code:
@@ -115,54 +120,14 @@ class CoordinatorClient:
         broker_id = self._coordinator_of(key)
         if broker_id == self._node_id:
             return await self._local.verify(key, producer, partitions, add=add)
-        broker = self._view.brokers.get(broker_id)
-        if broker is None or TOPIC_IDS_FEATURE not in broker.features:
-            return await self._verify_by_name(broker_id, key, producer, partitions, add=add)
         asked = list(partitions)
         named = [(str(tip.topic_id), tip.topic, tip.partition) for tip in asked]
         payload = json.dumps([key, producer, add, named]).encode()
         codes = await self._peers.call(broker_id, RequestKind.VERIFY_TRANSACTION, payload)
         return dict(zip(asked, map(ErrorCode, json.loads(bytes(codes))), strict=True))
 
-    async def _verify_by_name(
-        self,
-        broker_id: int,
-        key: str,
-        producer: ProducerIdentity,
-        partitions: set[TopicIdPartition],
-        *,
-        add: bool,
-    ) -> dict[TopicIdPartition, ErrorCode]:
-        """Sends Kafka's AddPartitionsToTxn to a coordinator of release 0.4.0 or earlier."""
-        transaction = {
-            **_identity(key, producer),
-            "verify_only": not add,
-            "topics": [
-                {"name": name, "partitions": indexes} for name, indexes in by_topic(partitions)
-            ],
-        }
-        response = await self._peers.request(
-            broker_id, ApiKey.ADD_PARTITIONS_TO_TXN, 5, {"transactions": [transaction]}
-        )
-        if response.error_code:
-            raise TransactionError(ErrorCode.coordinator_not_available)
-        codes = {
-            (topic.name, partition.partition_index): partition.partition_error_code
-            for topic in response.results_by_transaction[0].topic_results
-            for partition in topic.results_by_partition
-        }
-        return {partition: codes[partition.topic, partition.partition] for partition in partitions}
-
     def _coordinator_of(self, key: str) -> int:
         broker = self._placement.coordinator(key)
         if broker is None:
             raise TransactionError(ErrorCode.coordinator_not_available)
         return broker.broker_id
-
-
-def _identity(key: str, producer: ProducerIdentity) -> dict[str, object]:
-    return {
-        "transactional_id": key,
-        "producer_id": producer.producer_id,
-        "producer_epoch": producer.epoch,
-    }

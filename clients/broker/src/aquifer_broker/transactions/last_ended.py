@@ -14,7 +14,7 @@ from aquifer_core.ids import TopicIdPartition
 _ENTRY: Final = struct.Struct(">20siqb")
 _Entry = tuple[bytes, int, int, int]
 _OUTCOMES: Final = (False, True, None)
-# This bit in the partition number marks a missed marker. Brokers of release 0.4.0 and earlier never look such a key up.
+# This bit in the partition number marks a missed marker.
 _MISSED: Final = 1 << 31
 _FLAG_BYTE: Final = 16
 # The record is written with every change of the id's state, so it must stay small.

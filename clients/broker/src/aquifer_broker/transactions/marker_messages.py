@@ -48,13 +48,12 @@ def encode_request(request: MarkerRequest) -> bytes:
     """The payload of a request."""
     head = request.producer, request.commit, request.coordinator_epoch, request.batch_epoch
     ids = {topic: str(topic_id) for topic, topic_id in request.topic_ids.items()}
-    return json.dumps([*head, list(request.partitions.items()), *([ids] if ids else ())]).encode()
+    return json.dumps([*head, list(request.partitions.items()), ids]).encode()
 
 
 def decode_request(payload: memoryview) -> MarkerRequest:
     """Inverts `encode_request`."""
-    producer, commit, coordinator_epoch, batch_epoch, partitions, *more = json.loads(bytes(payload))
-    ids = more[0] if more else {}
+    producer, commit, coordinator_epoch, batch_epoch, partitions, ids = json.loads(bytes(payload))
     return MarkerRequest(
         producer=ProducerIdentity(*producer),
         commit=commit,

@@ -10,7 +10,6 @@ from typing import Final
 import structlog
 from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_core.cluster_metadata.transactions import (
-    CHECKED_MARKERS_FEATURE,
     ProducerIdentity,
     Transaction,
     TransactionPhase,
@@ -33,7 +32,6 @@ from aquifer_broker.log.errors import InvalidProducerEpochError
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.error_codes import error_code_of
-from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.commits import PendingCommits
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
@@ -50,7 +48,7 @@ from aquifer_broker.transactions.marker_messages import (
     encode_request,
     encode_results,
 )
-from aquifer_broker.transactions.requests import TOPIC_IDS_FEATURE, PeerPool, by_topic
+from aquifer_broker.transactions.requests import PeerPool
 
 logger = structlog.get_logger(__name__)
 
@@ -336,41 +334,13 @@ class MarkerSender:
         request = replace(_request(state, last), topic_ids=topic_ids)
         if leader == self._node_id:
             return await self._local.end(request, marked)
-        broker = self._view.brokers.get(leader)
+        payload = encode_request(request)
         try:
-            if broker is not None and CHECKED_MARKERS_FEATURE not in broker.features:
-                return await self._write_unchecked(request, leader, partitions)
-            if broker is None or TOPIC_IDS_FEATURE not in broker.features:
-                request = replace(request, topic_ids={})
-            payload = encode_request(request)
             return decode_results(
                 await self._peers.call(leader, RequestKind.WRITE_MARKERS, payload)
             )
         except UnavailableError:
             return {}
-
-    async def _write_unchecked(
-        self, request: MarkerRequest, leader: int, partitions: list[TopicIdPartition]
-    ) -> dict[PartitionName, MarkerResult]:
-        """Sends Kafka's WriteTxnMarkers to a leader before 0.3.0, which cannot check for lost markers."""
-        marker = {
-            "producer_id": request.producer.producer_id,
-            "producer_epoch": request.producer.epoch,
-            "transaction_result": request.commit,
-            "coordinator_epoch": request.coordinator_epoch,
-            "topics": [
-                {"name": name, "partition_indexes": indexes}
-                for name, indexes in by_topic(partitions)
-            ],
-        }
-        response = await self._peers.request(
-            leader, ApiKey.WRITE_TXN_MARKERS, 1, {"markers": [marker]}
-        )
-        return {
-            (topic.name, partition.partition_index): MarkerResult(partition.error_code)
-            for topic in response.markers[0].topics
-            for partition in topic.partitions
-        }
 
 
 def _request(state: Transaction, partitions: Mapping[PartitionName, Ended | None]) -> MarkerRequest:

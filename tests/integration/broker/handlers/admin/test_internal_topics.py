@@ -12,9 +12,7 @@ from kio.schema.errors import ErrorCode
 
 
 @pytest.fixture
-async def wire(broker, monkeypatch):
-    """To a broker whose metadata service, like that of an earlier release, accepts the names."""
-    monkeypatch.setattr("fixtures.broker.cluster_metadata.check_new_name", lambda _: None)
+async def wire(broker):
     async with KafkaWire(broker.port("PLAINTEXT")) as connected:
         yield connected
 
@@ -54,10 +52,12 @@ async def test_no_request_creates_one(wire, cluster_metadata):
 
 
 async def test_one_from_an_earlier_release_is_served_until_it_is_deleted(
-    broker, wire, cluster_metadata
+    broker, wire, cluster_metadata, monkeypatch
 ):
     name = "__share_group_state"
-    await cluster_metadata.create_topics([NewTopic(name=name)])
+    with monkeypatch.context() as earlier:
+        earlier.setattr("fixtures.broker.cluster_metadata.check_new_name", lambda _: None)
+        await cluster_metadata.create_topics([NewTopic(name=name)])
     await eventually(lambda: broker.services.partitions.get(name, 0))
     found = await describe(wire, name, allow_creation=True)
     assert (found.error_code, found.is_internal) == (ErrorCode.none, True)

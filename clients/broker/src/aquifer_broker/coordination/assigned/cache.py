@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -12,7 +12,6 @@ from aquifer_core.errors import AquiferError, ConcurrentUpdateError, Preconditio
 from aquifer_core.ports import Clock
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.errors import GroupStatesUnsupportedError
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.assigned.document import decode, encode_classic, encode_group
 from aquifer_broker.coordination.assigned.group import HeartbeatGroup
@@ -132,8 +131,7 @@ class GroupCache:
                     document = encode_classic(group.group_id, record)
                 else:
                     document = await asyncio.to_thread(encode_classic, group.group_id, record)
-                with suppress(GroupStatesUnsupportedError):
-                    await self._put(entry, document)
+                await self._put(entry, document)
             except GroupRefusedError:
                 self.discard(entry)
                 raise
@@ -194,12 +192,8 @@ class GroupCache:
                 entry.version = current.version
         stored = StoredGroup(secrets.randbits(62) + 1 if document else 0, document)
         entry.unconfirmed_version = stored.version
-        try:
-            while not await self._try_put(entry, stored):
-                pass
-        except GroupStatesUnsupportedError:
-            entry.unconfirmed_version = None
-            raise
+        while not await self._try_put(entry, stored):
+            pass
         entry.version, entry.unconfirmed_version = stored.version, None
 
     async def _try_put(self, entry: Entry, stored: StoredGroup) -> bool:

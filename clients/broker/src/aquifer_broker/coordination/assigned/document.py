@@ -21,9 +21,6 @@ logger = structlog.get_logger(__name__)
 _FIELDS: Final = tuple(field.name for field in fields(Member))
 _DEFAULTS: Final = {name: getattr(Member(member_id=""), name) for name in _FIELDS[1:]}
 _PACKED_CLASSIC_FROM_BYTES: Final = 64 << 10
-# A broker of release 0.2.0, which does not store classic groups, takes the document for an empty consumer group. It deletes
-# that before it accepts a classic member, so no generation that it has superseded can come back.
-_EMPTY_GROUP: Final = {"type": "consumer", "epoch": 0, "assignor": "", "inputs": "", "members": []}
 
 
 def encode_group(group: HeartbeatGroup) -> str:
@@ -62,7 +59,7 @@ def encode_classic(group_id: str, record: GroupRecord) -> str:
     text = _json(values)
     if len(text) >= _PACKED_CLASSIC_FROM_BYTES:
         text = _json({"packed": pack_text(text)})
-    document = f'{_json(_EMPTY_GROUP)[:-1]},"classic":{text}}}'
+    document = f'{{"classic":{text}}}'
     if len(document) <= STORED_GROUP.most:
         return document
     logger.warning("group_members_not_stored", group=group_id[:200], size_bytes=len(document))
@@ -72,6 +69,7 @@ def encode_classic(group_id: str, record: GroupRecord) -> str:
 def decode(document: str, now_ms: int) -> HeartbeatGroup | GroupRecord:
     """Restores a group of any type."""
     values = json.loads(document)
+    # Stored by 0.7.0: a classic group beside the fields of an empty consumer group.
     if (classic := values.get("classic")) is None:
         return _heartbeat_group(values, now_ms)
     if "packed" in classic:

@@ -90,7 +90,7 @@ def topic_entries(
                 layers = [*own, (_Source.DEFAULT, name, shown[name])]
             entries.append(_entry(definition, layers, read_only=False, as_given=as_given))
     for name in sorted(declared.keys() - TOPIC_DEFINITIONS.keys() - {STATE_CONFIG}):
-        # A release before 0.3.0 can have stored a name that is too long for a response.
+        # Stored by 0.2.0: a name that is too long for a response.
         if (names is None or name in names) and size_of(name) <= CONFIG_VALUE.most:
             definition = Definition(name, ConfigType.STRING, None, "A free-form config.")
             layers = [(_Source.TOPIC, name, declared[name])]

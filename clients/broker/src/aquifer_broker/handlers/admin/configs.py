@@ -127,7 +127,7 @@ class DescribeConfigsHandler(ApiHandler):
             if not getattr(call.body, "include_documentation", False):
                 entry["documentation"] = None
             for setting in (entry, *entry["synonyms"]):
-                # A release before 0.3.0 may have stored a value that is too long for a string of the older versions.
+                # Stored by 0.2.0: a value that is too long for a string of DescribeConfigs v0 to v3.
                 if call.version < 4 and size_of(setting["value"] or "") > CONFIG_VALUE.most:
                     setting["value"] = None
         return entries

@@ -10,7 +10,6 @@ from typing import Final
 import structlog
 from aquifer_core.bounds.stored import NEW_PARTITIONS, TOPICS_PER_REQUEST
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
-from aquifer_core.cluster_metadata.internal_topics import check_not_reserved
 from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult
 from aquifer_core.errors import (
     AquiferError,
@@ -138,8 +137,8 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
     async def with_defaults(self, topics: Sequence[NewTopic], timeout_s: float) -> list[NewTopic]:
         """The same topics with -1 replaced by the cluster's defaults, or this broker's where it has none.
 
-        Passing -1 on would give a topic one replica if the metadata service is older than 0.4.0. It stays only where
-        the default is one replica, which a coordinated topic does not record as declared.
+        The replication factor stays -1 where the default is one replica, which a coordinated topic does not
+        record as declared.
         """
         if not any(map(_needs_default, topics)):
             return list(topics)
@@ -168,9 +167,6 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         if (wrong := check_topic_name(topic.name)) is not None:
             return TopicResult(name=topic.name, reason=ErrorReason.INVALID_TOPIC, message=wrong)
         try:
-            # The metadata service checks this too, unless it is older than 0.3.0.
-            if self._services.view.topic(topic.name) is None:
-                check_not_reserved(topic.name)
             self.check_configs(topic.configs)
         except InvalidRequestError as error:
             return TopicResult(name=topic.name, reason=error.reason, message=error.message)

@@ -40,9 +40,6 @@ class FindCoordinatorHandler(ApiHandler):
             "port": -1,
             "error_code": ErrorCode.coordinator_not_available,
         }
-        if key_type == _KeyType.TRANSACTION and not self._services.transactions.is_cluster_upgraded:
-            message = "transactions are unavailable until the metadata service and all brokers are upgraded"
-            return {**missing, "error_message": message}
         if key_type not in (_KeyType.GROUP, _KeyType.TRANSACTION):
             message = f"unknown coordinator type {key_type}"
             return {**missing, "error_code": ErrorCode.invalid_request, "error_message": message}

@@ -132,7 +132,7 @@ class OffsetFetchHandler(ApiHandler):
     async def __call__(self, call: Call) -> Answer:
         """Offsets of one group, or from v8 on of several; -1 where none is committed."""
         body = call.body
-        stable = getattr(body, "require_stable", False) and self._services.transactions.has_log
+        stable = getattr(body, "require_stable", False)
         if hasattr(body, "groups"):
             return {"groups": await self._groups(distinct_groups(body.groups), stable=stable)}
         answer = await self._group(body, stable=stable)

@@ -1,6 +1,6 @@
 """Keeps the logs of deleted topics while those can be restored.
 
-Such a log is a `*-stray` directory with a note in it, which takes the place of the log dir's checkpoints. Kafka and releases up to 0.4.0 leave strays alone, and a recovery can adopt them. The note
+Such a log is a `*-stray` directory with a note in it, which takes the place of the log dir's checkpoints. Kafka leaves strays alone, and a recovery can adopt them. The note
 is written before the directory leaves its place and removed after it has returned, so that a crash leaves no stray without one. All functions block.
 """
 
@@ -142,7 +142,7 @@ def find_trashed(log_dir: LogDir) -> list[TrashedLog]:
 def _read(log_dir: LogDir, path: Path) -> TrashedLog | None:
     """Returns the log in a stray directory, or None if that has no valid note."""
     with suppress(FileNotFoundError, NotADirectoryError, ValueError, KeyError, TypeError):
-        # Release 0.5.0 noted only the log start.
+        # Stored by 0.5.0: a note that has the log start, and none of the other values.
         note = {"since_s": (path / NOTE_NAME).stat().st_mtime}
         note |= json.loads((path / NOTE_NAME).read_bytes())
         if topic_id := read_topic_id(path):

@@ -22,7 +22,6 @@ from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSe
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
 from aquifer_broker.diskless.windows import ProducerBehind
-from aquifer_broker.log.resources import DeclareStarts, declare_nothing
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.log_changes import LogChangeFeed, layout_of
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
@@ -57,7 +56,6 @@ class BrokerLogs:
         self._storage = storage
         self.wait_settled: Callable[[float], Awaitable[object]] = lambda _: asyncio.sleep(0)
         self.changes = LogChangeFeed(hosted)
-        self.declare_starts: DeclareStarts = declare_nothing
         self.wal_reports: WalReports = _no_reports
         self.producers_behind: Callable[[], Sequence[ProducerBehind]] = tuple
         self.sign_in_findings: Callable[[], Awaitable[Sequence[Finding]]] = _no_findings
@@ -108,13 +106,6 @@ class BrokerLogs:
         ):
             async for step in steps:
                 yield step
-
-    async def declare_start(
-        self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
-    ) -> None:
-        """Declares a log start to the audit for a manager of 0.4.0 or earlier, which does not. Raises as `update_remote_offsets`."""
-        log = self._current(topic_id_partition, leader_epoch).log
-        await self.declare_starts([(topic_id_partition, min(offset, log.high_watermark))])
 
     async def update_remote_offsets(
         self,

@@ -136,8 +136,6 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         self, request: pb.UpdateRemoteLogOffsetsRequest, context: Context
     ) -> pb.UpdateRemoteLogOffsetsResponse:
         where = convert.tip_from_pb(request.topic_id_partition)
-        if request.log_start_offset > 0 and not request.declares_log_starts:
-            await self._logs.declare_start(where, request.leader_epoch, request.log_start_offset)
         log_start_offset = await self._logs.update_remote_offsets(
             where,
             request.leader_epoch,

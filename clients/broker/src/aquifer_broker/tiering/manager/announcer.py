@@ -247,8 +247,6 @@ class Announcer:
             raise
         self._heartbeat_due_s = _due_s(lease_ms)
         self._announced_copy_rate = rate
-        if is_new_rate and rate and self._registration and not self._registration.limits_copies:
-            logger.warning("copy_rate_limit_not_applied", remedy="upgrade the manager")
 
 
 def _due_s(lease_ms: int) -> float:

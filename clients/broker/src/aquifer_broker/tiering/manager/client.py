@@ -10,7 +10,6 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.manager.v1.wal_manager_service_pb2 import RegisterWalFileRequest
 from aquifer.manager.v1.wal_manager_service_pb2_grpc import WalManagerServiceStub
-from aquifer_core.cluster_metadata.metadata_topic import check_same_backend
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -41,7 +40,6 @@ class Registration:
 
     lease_ms: int
     manager_incarnation: str
-    limits_copies: bool
 
 
 class ManagerClient:
@@ -104,15 +102,9 @@ class ManagerClient:
                 copy_max_bytes_per_second=copy_bytes_per_second or 0,
             ),
         )
-        # A manager of 0.1.0 does not check this itself.
-        check_same_backend(
-            broker_uses_topic=self._uses_metadata_topic,
-            manager_uses_topic=answer.uses_metadata_topic,
-        )
         return Registration(
             lease_ms=answer.lease_ms,
             manager_incarnation=answer.manager_incarnation,
-            limits_copies=answer.limits_copies,
         )
 
     async def heartbeat(

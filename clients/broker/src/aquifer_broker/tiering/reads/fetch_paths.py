@@ -15,7 +15,7 @@ from aquifer_core.errors import InternalError, RemoteResourceNotFoundError
 from aquifer_core.plan_reader import PlanReader
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.remote_log.fetch_plan import FetchPlan
-from aquifer_core.remote_log.lineage import batches_until, readable_until
+from aquifer_core.remote_log.lineage import batches_until
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.named_counters import NamedCounter
 from opentelemetry import metrics
@@ -70,11 +70,6 @@ class ManagerFetchPath:
                     pieces.append(answer)
         if plan is None:
             raise InternalError("the manager's fetch response has no plan")
-        if plan.segment is not None:
-            # Managers before 0.3.0 read to the segment's end, even where it leaves the lineage.
-            last_offset = readable_until(plan.segment, request.epochs, plan.fetch_offset)
-            if last_offset != plan.segment.end_offset:
-                pieces = await pieces_until(pieces, last_offset)
         return FetchedRecords(plan=plan, pieces=pieces)
 
 
