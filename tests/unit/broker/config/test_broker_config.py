@@ -294,14 +294,25 @@ def test_unreachable_address_is_not_advertised_to_manager(listener: str) -> None
         ("group.consumer.assignors", "com.example.Assignor"),
     ],
 )
-def test_unsupported_values_fall_back_to_the_default_with_a_warning(key, value):
-    config = parse(**{key: value})
-    assert config.values == config.with_dynamic({}).values == parse().values
-    assert value in config.fallbacks[key]
+def test_unsupported_values_are_refused(key, value):
+    with pytest.raises(InvalidConfigurationError, match=f"{key}.*{value}"):
+        parse(**{key: value})
 
 
 @pytest.mark.parametrize("key", ["replica.lag.time.max.ms", "replica.socket.timeout.ms"])
-def test_the_fetch_wait_is_lowered_to_fit_its_limits(key):
-    config = parse(**{key: "400"})
-    assert config.values["replica.fetch.wait.max.ms"] == 200
-    assert key in config.fallbacks["replica.fetch.wait.max.ms"]
+def test_a_fetch_wait_beyond_its_limits_is_refused(key):
+    with pytest.raises(InvalidConfigurationError, match=f"replica.fetch.wait.max.ms.*{key} .400"):
+        parse(**{key: "400"})
+    assert parse(**{key: "400", "replica.fetch.wait.max.ms": "399"}).values[key] == 400
+
+
+def test_the_controllers_listener_cannot_be_the_inter_broker_listener():
+    stock = {
+        "listeners": "PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093",
+        "controller.listener.names": "CONTROLLER",
+        "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SSL:SSL",
+    }
+    key = "inter.broker.listener.name"
+    assert parse(**stock, **{key: "PLAINTEXT"}).security.inter_broker.name == "PLAINTEXT"
+    with pytest.raises(InvalidConfigurationError, match=r"must be one of PLAINTEXT$"):
+        parse(**stock, **{key: "CONTROLLER"})

@@ -39,6 +39,7 @@ class DynamicConfig:
         taken: dict[str, str] = {}
         config = self._static
         left = dict(sorted(self._view.broker_configs(config.node_id).items()))
+        # Stored by 0.7.0: values that the broker does not support, such as a throttled rate of 0.
         # A setting may be valid only together with a later one, so a rejected one gets a second try.
         for is_last_try in (False, True):
             for key, value in tuple(left.items()):

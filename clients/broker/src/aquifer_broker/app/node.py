@@ -128,8 +128,6 @@ class BrokerNode:
             logger.warning("unknown_key", key=key)
         for key, instead in self.config.keys_without_effect.items():
             logger.warning("key_without_effect", key=key, set_instead=instead)
-        for key, reason in self.config.fallbacks.items():
-            logger.warning("unsupported_value", key=key, reason=reason)
         self._plugins = check_plugins(self.config)
         self._security = Security(self.config)
         async with AsyncExitStack() as starting:

@@ -11,7 +11,6 @@ from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.config.topic import DEFAULT_PROPERTIES
 
-from aquifer_broker.config.fallbacks import with_fallbacks
 from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS, definition_of
 from aquifer_broker.config.keys.connection_keys import limited_listener, parse_connection_limits
 from aquifer_broker.config.keys.diskless_keys import derived_diskless_values
@@ -49,7 +48,6 @@ class BrokerConfig:
         keys_without_effect: keys that apply to another process, with the setting to use there.
         log_defaults: defaults of topic configs.
         security_protocols: the security protocol of each listener, by its name.
-        fallbacks: a warning for each key whose unsupported value was replaced. `properties` has the replacement.
     """
 
     node_id: Annotated[int, "node.id"]
@@ -95,7 +93,6 @@ class BrokerConfig:
     log_format: Annotated[str, "aquifer.log.format"]
     log_level: Annotated[str, "aquifer.log.level"]
     telemetry_endpoint: Annotated[str | None, "aquifer.telemetry.endpoint"]
-    fallbacks: Mapping[str, str] = field(default_factory=dict)
     connection_limits: ConnectionLimits = field(default_factory=ConnectionLimits)
     is_stateless: Annotated[bool, STATELESS] = False
     read_replica_of: Annotated[str | None, READ_REPLICA_OF] = None
@@ -108,8 +105,7 @@ class BrokerConfig:
         Raises:
             InvalidConfigurationError: the text names key, value and remedy.
         """
-        given = with_read_replica_settings(properties)
-        properties, fallbacks = with_fallbacks(given)
+        properties = with_read_replica_settings(properties)
         values = parse_all(BROKER_DEFINITIONS, properties) | derived_diskless_values(properties)
         check_stateless(values, properties)
         if values[STATELESS]:
@@ -122,6 +118,7 @@ class BrokerConfig:
             )
         _check_groups(values)
         check_group_configs({}, values)
+        _check_fetch_wait(values)
         _check_remote(values)
         check_tls(values, properties)
         listeners = _broker_listeners("listeners", values)
@@ -142,12 +139,11 @@ class BrokerConfig:
                 for definition in BROKER_DEFINITIONS
                 if definition.counts_elsewhere is not None and definition.name in properties
             },
-            fallbacks=fallbacks,
             connection_limits=parse_connection_limits(properties, values),
             listeners=listeners,
             advertised_listeners=_advertised(values, listeners),
             security_protocols=protocols,
-            security=parse_security(given, values, protocols, unknown),
+            security=parse_security(properties, values, protocols, unknown),
             log_dirs=log_dirs(values),
             log_defaults=parse_server_defaults(properties),
         )
@@ -260,6 +256,19 @@ def _check_groups(values: Mapping[str, Any]) -> None:
             "group.min.session.timeout.ms",
             str(low),
             f"it must not exceed group.max.session.timeout.ms ({high})",
+        )
+
+
+def _check_fetch_wait(values: Mapping[str, Any]) -> None:
+    """A longer wait would drop an idle follower from the ISR, or make its fetches time out."""
+    key = "replica.fetch.wait.max.ms"
+    lag_ms, timeout_ms = values["replica.lag.time.max.ms"], values["replica.socket.timeout.ms"]
+    if values[key] > lag_ms or values[key] >= timeout_ms:
+        raise refusal(
+            key,
+            str(values[key]),
+            f"it must not exceed replica.lag.time.max.ms ({lag_ms}), and must be below"
+            f" replica.socket.timeout.ms ({timeout_ms})",
         )
 
 

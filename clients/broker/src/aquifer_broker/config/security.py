@@ -120,8 +120,8 @@ def parse_security(
     authorizes = bool(values["authorizer.class.name"])
     enabled = authorizes or any(listener.jaas for listener in listeners.values())
     key = "inter.broker.listener.name"
-    if enabled and properties.get(key) and not values[key]:
-        raise refusal(key, properties[key], f"must be one of {', '.join(listeners)}")
+    if values[key] and values[key].upper() not in listeners:
+        raise refusal(key, values[key], f"must be one of {', '.join(listeners)}")
     candidates = [listeners[values[key].upper()]] if values[key] else list(listeners.values())
     if protocol := values["security.inter.broker.protocol"]:
         candidates = [listener for listener in candidates if listener.protocol == protocol.upper()]

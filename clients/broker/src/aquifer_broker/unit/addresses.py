@@ -87,5 +87,4 @@ def _moved(config: BrokerConfig, addresses: Sequence[_Address], worker: int) -> 
         if config.values[key]
     }
     moved = BrokerConfig.parse({**config.properties, **changes})
-    # The properties no longer have the values that fallbacks have replaced.
-    return replace(moved, fallbacks=config.fallbacks, security=config.security)
+    return replace(moved, security=config.security)
