@@ -16,6 +16,7 @@ from aquifer_broker.coordination.classic.values import (
     MemberIdentity,
     SyncRequest,
 )
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.placement import coordinator_of
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -144,11 +145,13 @@ class Node:
     member: Member | None = None
     held: asyncio.Task[ErrorCode] | None = None
     held_member: Member | None = None
+    placement: GroupPlacement = field(init=False)
     groups: GroupCoordinator = field(init=False)
 
     def __post_init__(self) -> None:
+        self.placement = GroupPlacement(node_id=self.broker_id, view=self.view)
         self.groups = GroupCoordinator(
-            node_id=self.broker_id,
+            placement=self.placement,
             view=self.view,
             offsets=self.offsets,
             settings=GroupSettings(initial_rebalance_delay_ms=0),
@@ -203,7 +206,7 @@ class Coordination:
         if lease.broker_epoch == node.broker_epoch:
             return
         node.broker_epoch = self.live[node.broker_id] = self.newest = lease.broker_epoch
-        node.groups.registered_as(lease.broker_epoch)
+        node.placement.registered_as(lease.broker_epoch)
         self._judge()
 
     async def expire(self, broker_id: int) -> None:
@@ -252,7 +255,7 @@ class Coordination:
 
     async def join(self, number: int) -> None:
         """A consumer joins at a broker that considers itself the coordinator."""
-        willing = [node for node in self.nodes.values() if not node.groups.refusal(GROUP)]
+        willing = [node for node in self.nodes.values() if not node.placement.refusal(GROUP)]
         if not willing:
             return
         node = willing[number % len(willing)]

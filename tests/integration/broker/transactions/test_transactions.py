@@ -128,7 +128,7 @@ async def test_a_replaced_coordinator_neither_writes_nor_responds_from_its_cache
     before = await log.get(key)
     assert before.phase is TransactionPhase.COMPLETE_COMMIT
 
-    taken = await log.acquire(key, node.groups.coordination(key))
+    taken = await log.acquire(key, node.services.placement.coordination(key))
     assert taken.coordinator_epoch == before.coordinator_epoch + 1
     with pytest.raises(ConcurrentUpdateError):
         await log.put(before)

@@ -7,7 +7,7 @@ import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import GroupSettings, JoinRequest, MemberIdentity
-from aquifer_broker.coordination.group_placement import GroupRefusedError
+from aquifer_broker.coordination.group_placement import GroupPlacement, GroupRefusedError
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.placement import coordinator_of
 from aquifer_core.cluster_metadata.topology import (
@@ -49,8 +49,9 @@ class Cluster:
     def __init__(self) -> None:
         self.store = InMemoryClusterMetadata()
         self.view = ClusterView()
+        self.placement = GroupPlacement(node_id=HERE, view=self.view)
         self.groups = GroupCoordinator(
-            node_id=HERE,
+            placement=self.placement,
             view=self.view,
             offsets=self.store,
             settings=GroupSettings(initial_rebalance_delay_ms=0),
@@ -60,7 +61,7 @@ class Cluster:
     async def register(self) -> None:
         """This broker gets a lease."""
         lease = await self.store.register_broker(BrokerInfo(broker_id=HERE, incarnation="i"))
-        self.groups.registered_as(lease.broker_epoch)
+        self.placement.registered_as(lease.broker_epoch)
 
     async def other_comes(self) -> None:
         """The other broker gets a lease."""
@@ -124,7 +125,7 @@ async def test_transient_broker_resets_a_group_only_once() -> None:
     cluster = await Cluster().begin()
     await cluster.other_comes()
     cluster.look()
-    assert cluster.groups.refusal(MOVING) is ErrorCode.not_coordinator
+    assert cluster.placement.refusal(MOVING) is ErrorCode.not_coordinator
     await cluster.store.expire(OTHER)
     cluster.look()
     joined = await cluster.groups.join(MOVING, JOIN)
@@ -184,6 +185,7 @@ async def test_deletions_are_refused_as_commits_are() -> None:
     clock = ManualClock()
     cleanup = OffsetCleanup(
         groups=cluster.groups,
+        placement=cluster.placement,
         metadata=cluster.store,
         view=cluster.view,
         clock=clock,
@@ -207,6 +209,7 @@ async def test_idle_time_from_earlier_lease_does_not_expire_group() -> None:
     clock = ManualClock()
     cleanup = OffsetCleanup(
         groups=cluster.groups,
+        placement=cluster.placement,
         metadata=cluster.store,
         view=cluster.view,
         clock=clock,
@@ -239,7 +242,10 @@ async def test_database_conflict_is_retriable() -> None:
     """Kafka's conflict code is for transactions, and consumers do not retry it."""
     cluster = Cluster()
     cluster.groups = GroupCoordinator(
-        node_id=HERE, view=cluster.view, offsets=ConflictingStore(), settings=GroupSettings()
+        placement=cluster.placement,
+        view=cluster.view,
+        offsets=ConflictingStore(),
+        settings=GroupSettings(),
     )
     await cluster.register()
     cluster.look()

@@ -15,6 +15,7 @@ from aquifer_broker.coordination.classic.values import (
 )
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.group_configs import GroupConfigs
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.cluster_metadata.transactions import (
@@ -65,8 +66,9 @@ class Cluster:
         self.broker_id += 1
         self.clock, view = clock or self.time, ClusterView()
         defaults = {each.name: each.default for each in GROUP_BROKER_DEFINITIONS}
+        placement = GroupPlacement(node_id=self.broker_id, view=view)
         self.groups = UnifiedCoordinator(
-            node_id=self.broker_id,
+            placement=placement,
             view=view,
             offsets=self.store,
             states=self.store.group_states,
@@ -76,13 +78,14 @@ class Cluster:
         )
         self.cleanup = OffsetCleanup(
             groups=self.groups,
+            placement=placement,
             metadata=self.store,
             view=view,
             clock=self.clock,
             retention_ms=RETENTION_MS,
             rejoin_s=REJOIN_MS / 1000,
         )
-        self.groups.registered_as((await register(self.store, self.broker_id))[self.broker_id])
+        placement.registered_as((await register(self.store, self.broker_id))[self.broker_id])
         if not self.store.topics:
             for name in ("old", "new"):
                 await create(self.store, (1,), (1,), name=name)

@@ -22,6 +22,7 @@ from aquifer_broker.coordination.classic.values import (
 )
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.group_configs import GroupConfigs
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.placement import coordinator_of
 from aquifer_broker.coordination.usage import GroupUsage
 from aquifer_core.cluster_metadata.groups import StoredGroup
@@ -74,8 +75,9 @@ class Cluster:
 
     async def start(self, node_id, *, look=True):
         view = self.views[node_id] = ClusterView()
-        node = self.nodes[node_id] = UnifiedCoordinator(
-            node_id=node_id,
+        placement = GroupPlacement(node_id=node_id, view=view)
+        self.nodes[node_id] = UnifiedCoordinator(
+            placement=placement,
             view=view,
             offsets=self.metadata,
             settings=GroupSettings(initial_rebalance_delay_ms=100),
@@ -84,7 +86,7 @@ class Cluster:
             clock=self.clock,
         )
         broker = BrokerInfo(broker_id=node_id, incarnation=str(next(self._incarnations)))
-        node.registered_as((await self.metadata.register_broker(broker)).broker_epoch)
+        placement.registered_as((await self.metadata.register_broker(broker)).broker_epoch)
         if look:
             self.look()
 
@@ -426,7 +428,7 @@ async def test_a_group_stored_by_0_7_0_is_not_taken_for_a_consumer_group(cluster
     stored = await cluster.store.get(G)
     beside = {"type": "consumer", "epoch": 0, "assignor": "", "inputs": "", "members": []}
     old = StoredGroup(1, json.dumps(beside | json.loads(stored.document)))
-    await cluster.store.put(G, old, stored.version, cluster.here.coordination(G))
+    await cluster.store.put(G, old, stored.version, cluster.here._placement.coordination(G))
     await cluster.restart()
     assert await a.beat() is NONE
 

@@ -117,6 +117,7 @@ async def start_components(
         metadata=base.metadata,
         logs=base.logs,
         partitions=base.partitions,
+        placement=coordinators.placement,
         groups=coordinators.groups,
         shares=coordinators.shares,
         producer_ids=coordinators.producer_ids,

@@ -344,7 +344,7 @@ class BrokerNode:
 
     def _registered(self, broker_epoch: int) -> None:
         self.services.logs.registered_as(broker_epoch)
-        self.services.groups.registered_as(broker_epoch)
+        self.services.placement.registered_as(broker_epoch)
 
     def _database_refused(self, error: AquiferError) -> None:
         if USED_STORE_KEY in error.metadata:

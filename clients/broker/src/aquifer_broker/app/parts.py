@@ -24,6 +24,7 @@ from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.coordination.classic.values import GroupSettings
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.group_configs import GroupConfigs
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.log.compaction.compactor import CleanerSettings
@@ -64,6 +65,7 @@ class Foundation:
 class Coordinators:
     """The coordinators of groups, share partitions and transactions."""
 
+    placement: GroupPlacement
     groups: UnifiedCoordinator
     shares: ShareManager
     producer_ids: ProducerIdAllocator
@@ -185,8 +187,9 @@ def coordinators(
     """Builds the coordinators, without starting them."""
     config, metadata = base.config, base.metadata
     configs = GroupConfigs(base.view, config.values)
+    placement = GroupPlacement(node_id=config.node_id, view=base.view)
     groups = UnifiedCoordinator(
-        node_id=config.node_id,
+        placement=placement,
         view=base.view,
         offsets=metadata,
         states=metadata.group_states,
@@ -196,6 +199,7 @@ def coordinators(
     )
     producer_ids = ProducerIdAllocator(metadata, config.node_id)
     return Coordinators(
+        placement=placement,
         groups=groups,
         shares=ShareManager(
             partitions=base.partitions,
@@ -212,6 +216,7 @@ def coordinators(
             log=metadata.transactions,
             partitions=base.partitions,
             groups=groups,
+            placement=placement,
             producer_ids=producer_ids,
             peers=peers,
             coordinated=markers,
@@ -227,6 +232,7 @@ def group_loops(base: Foundation, coordinators: Coordinators) -> Iterator[Superv
     interval_s = base.config.offsets_retention_check_interval_ms / 1000
     cleanup = OffsetCleanup(
         groups=groups,
+        placement=coordinators.placement,
         metadata=base.metadata,
         view=base.view,
         clock=base.clock,
@@ -237,7 +243,7 @@ def group_loops(base: Foundation, coordinators: Coordinators) -> Iterator[Superv
     loading = SupervisedLoop(
         "group loading", groups.load_all, interval_s=interval_s, backoff_max_s=2
     )
-    groups.on_moved(lambda _: loading.wake())
+    coordinators.placement.on_moved(lambda _: loading.wake())
     yield loading
     yield SupervisedLoop("member expiry", groups.expire_members, interval_s=0.5, backoff_max_s=2)
     yield SupervisedLoop("share lock expiry", coordinators.shares.sweep, interval_s=0.5)

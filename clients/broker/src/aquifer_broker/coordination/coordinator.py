@@ -42,7 +42,7 @@ from aquifer_broker.coordination.classic.values import (
     SyncResult,
 )
 from aquifer_broker.coordination.group_configs import GroupConfigs
-from aquifer_broker.coordination.group_placement import GroupRefusedError
+from aquifer_broker.coordination.group_placement import GroupPlacement, GroupRefusedError
 from aquifer_broker.coordination.limits import (
     MAX_STORED_ID_LENGTH,
     GroupLimitError,
@@ -72,7 +72,7 @@ class UnifiedCoordinator(GroupCoordinator):
     def __init__(
         self,
         *,
-        node_id: int,
+        placement: GroupPlacement,
         view: ClusterView,
         offsets: OffsetStore,
         settings: GroupSettings,
@@ -81,14 +81,14 @@ class UnifiedCoordinator(GroupCoordinator):
         clock: Clock,
     ) -> None:
         super().__init__(
-            node_id=node_id, view=view, offsets=offsets, settings=settings, clock=clock
+            placement=placement, view=view, offsets=offsets, settings=settings, clock=clock
         )
         self.states = states
         self.configs = configs
         self._view = view
         self._patterns = TopicPatterns(view)
-        self._cache = GroupCache(states, self, view, clock)
-        self.on_moved(self._cache.drop)
+        self._cache = GroupCache(states, self, placement, view, clock)
+        placement.on_moved(self._cache.drop)
 
     async def check_id(self, group_id: str) -> None:
         """Refuses an id that is too long, unless a group was stored under it before there was a limit.
@@ -133,7 +133,7 @@ class UnifiedCoordinator(GroupCoordinator):
                 if group := (await self._cache.load(group_id)).group:
                     groups[group_id] = group
             except GroupRefusedError:
-                if not self.refusal(group_id):
+                if not self._placement.refusal(group_id):
                     raise UnavailableError("a group is being read again; retry") from None
         return groups
 
@@ -209,7 +209,7 @@ class UnifiedCoordinator(GroupCoordinator):
         self._install(entry, group)
         await self._cache.save(entry)
         async with self._cache.while_empty(entry):
-            await self.states.reset_shares(group_id, states, self.coordination(group_id))
+            await self.states.reset_shares(group_id, states, self._placement.coordination(group_id))
 
     async def expire_members(self) -> None:
         """Removes members that have timed out and makes delayed assignments; run by a supervised loop.
@@ -332,7 +332,7 @@ class UnifiedCoordinator(GroupCoordinator):
         if self.loaded(group_id) is None:
             return await super().delete(group_id)
         async with self.writing(group_id):
-            coordination = self.coordination(group_id)
+            coordination = self._placement.coordination(group_id)
             entry = await self._cache.load(group_id)
             if entry.group is None:
                 return ErrorCode.group_id_not_found

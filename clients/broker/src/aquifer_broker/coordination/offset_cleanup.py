@@ -19,7 +19,7 @@ from aquifer_broker.cluster.ports import ClusterMetadata
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.assigned.values import GroupType
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
-from aquifer_broker.coordination.group_placement import GroupRefusedError, Moved
+from aquifer_broker.coordination.group_placement import GroupPlacement, GroupRefusedError, Moved
 from aquifer_broker.coordination.limits import GroupLimitError, in_turns
 from aquifer_broker.coordination.offsets.expiry import plan_expiry
 from aquifer_broker.coordination.offsets.writes import CoordinatedOffsets
@@ -38,6 +38,7 @@ class OffsetCleanup:
         self,
         *,
         groups: GroupCoordinator,
+        placement: GroupPlacement,
         metadata: ClusterMetadata,
         view: ClusterView,
         clock: Clock,
@@ -45,13 +46,14 @@ class OffsetCleanup:
         rejoin_s: float,
     ) -> None:
         self._groups = groups
+        self._placement = placement
         self._metadata = metadata
         self._clock = clock
         self._retention_ms = retention_ms
         self._rejoin_s = rejoin_s
         self._writes = CoordinatedOffsets(offsets=metadata, view=view)
         self._here_since_s: dict[str, float] = {}
-        groups.on_moved(self._note_moved)
+        placement.on_moved(self._note_moved)
 
     async def run(self) -> None:
         """Runs one pass. It costs three listings, and further calls only for groups that it changes.
@@ -79,7 +81,7 @@ class OffsetCleanup:
 
     async def _expire(self, group_id: str, due: Sequence[DueOffsets]) -> bool:
         """Expires a group's due offsets, and returns whether any were deleted. Nothing is awaited between the decision and its request."""
-        coordination = self._groups.coordination(group_id)
+        coordination = self._placement.coordination(group_id)
         expiry = plan_expiry(
             await self._groups.usage(group_id),
             due,
@@ -121,7 +123,7 @@ class OffsetCleanup:
         for group_id in self._here_since_s.keys() - group_ids:
             del self._here_since_s[group_id]
         async for group_id in in_turns(sorted(group_ids)):
-            if not self._groups.refusal(group_id):
+            if not self._placement.refusal(group_id):
                 self._here_since_s.setdefault(group_id, self._clock.monotonic_s())
 
     def _note_moved(self, moved: Moved) -> None:

@@ -14,6 +14,7 @@ from aquifer_broker.cluster.topic_kind import Sequencer, kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import WalWriter
@@ -60,6 +61,7 @@ class BrokerServices:
     metadata: ClusterMetadata
     logs: LogManager
     partitions: HostedPartitions
+    placement: GroupPlacement
     groups: UnifiedCoordinator
     shares: ShareManager
     producer_ids: ProducerIdAllocator

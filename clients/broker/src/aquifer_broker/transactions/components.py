@@ -12,6 +12,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
@@ -49,6 +50,7 @@ class Transactions:
         log: TransactionLog,
         partitions: HostedPartitions,
         groups: UnifiedCoordinator,
+        placement: GroupPlacement,
         producer_ids: ProducerIdAllocator,
         peers: PeerClient,
         clock: Clock,
@@ -58,22 +60,22 @@ class Transactions:
         self._view = view
         self._log = log
         self._partitions = partitions
-        self._groups = groups
+        self._placement = placement
         self._clock = clock
         self.markers = MarkerWriter(partitions, clock, coordinated)
         self.coordinator = TransactionCoordinator(
             log,
             view=view,
-            placement=groups,
+            placement=placement,
             producer_ids=producer_ids,
             markers=MarkerSender(node_id, view, self.markers, PeerPool(peers, "markers")),
             clock=clock,
         )
         self.coordinators = CoordinatorClient(
-            node_id, view, groups, self.coordinator, PeerPool(peers, "verification")
+            node_id, view, placement, self.coordinator, PeerPool(peers, "verification")
         )
         self.appender = VerifyingAppender(self.coordinators, self.markers, log)
-        self.offsets = TransactionalOffsets(log, groups, self.coordinators)
+        self.offsets = TransactionalOffsets(log, groups, placement, self.coordinators)
         self.hanging = HangingTransactions(partitions, log, self.markers)
 
     @asynccontextmanager
@@ -84,7 +86,7 @@ class Transactions:
         sweep = SupervisedLoop(
             "transaction sweep", self._sweep, interval_s=interval_s, backoff_max_s=5
         )
-        self._groups.on_moved(lambda _: sweep.wake())
+        self._placement.on_moved(lambda _: sweep.wake())
         hanging = SupervisedLoop("hanging transactions", self.hanging.check, interval_s=interval_s)
 
         def check_new_leader(partition: Partition) -> None:

@@ -26,8 +26,7 @@ from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
-from aquifer_broker.coordination.group_placement import Moved
+from aquifer_broker.coordination.group_placement import GroupPlacement, Moved
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.transactions import metrics, transitions
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
@@ -65,7 +64,7 @@ class TransactionCoordinator:
         log: TransactionLog,
         *,
         view: ClusterView,
-        placement: GroupCoordinator,
+        placement: GroupPlacement,
         producer_ids: ProducerIdAllocator,
         markers: MarkerSender,
         clock: Clock,

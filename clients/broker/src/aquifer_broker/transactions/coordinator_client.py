@@ -11,7 +11,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.coordinator import TransactionCoordinator
@@ -34,7 +34,7 @@ class CoordinatorClient:
         self,
         node_id: int,
         view: ClusterView,
-        placement: GroupCoordinator,
+        placement: GroupPlacement,
         local: TransactionCoordinator,
         peers: PeerPool,
     ) -> None:

@@ -8,6 +8,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import MemberIdentity
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.transactions import transitions
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
@@ -17,10 +18,15 @@ class TransactionalOffsets:
     """Offsets that are pending until their transaction is decided. Methods raise `TransactionError`."""
 
     def __init__(
-        self, log: TransactionLog, groups: GroupCoordinator, coordinators: CoordinatorClient
+        self,
+        log: TransactionLog,
+        groups: GroupCoordinator,
+        placement: GroupPlacement,
+        coordinators: CoordinatorClient,
     ) -> None:
         self._log = log
         self._groups = groups
+        self._placement = placement
         self._coordinators = coordinators
 
     async def stage(
@@ -34,7 +40,7 @@ class TransactionalOffsets:
         add: bool,
     ) -> None:
         """Stores offsets for a member and its generation. `add` stands in for AddOffsetsToTxn."""
-        if refusal := self._groups.refusal(group_id):
+        if refusal := self._placement.refusal(group_id):
             raise TransactionError(refusal)
         with coordinator_errors():
             if add:
@@ -42,7 +48,7 @@ class TransactionalOffsets:
             async with self._groups.writing(
                 group_id, [(offset.topic, offset.partition) for offset in offsets]
             ):
-                coordination = self._groups.coordination(group_id)
+                coordination = self._placement.coordination(group_id)
                 if error := self._groups.check_transactional_commit(group_id, *member):
                     raise TransactionError(error)
                 if await self._log.stage_offsets(key, producer, group_id, offsets, coordination):

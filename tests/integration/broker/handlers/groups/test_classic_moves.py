@@ -48,12 +48,12 @@ async def first(start_broker, cluster_metadata):
 async def test_each_api_reads_the_stored_group(first, start_broker):
     member = await join(first, session_timeout=timedelta(minutes=10))
     node = await start_broker(2)
-    await eventually(lambda: node.view.topic("t") and not node.groups.refusal(G))
-    await eventually(lambda: first.groups.refusal(G))
+    await eventually(lambda: node.view.topic("t") and not node.services.placement.refusal(G))
+    await eventually(lambda: first.services.placement.refusal(G))
     assert await codes(first, ApiKey.HEARTBEAT, 3, **member) == {"not_coordinator"}
 
     async def first_to_ask(call, *arguments, **fields):
-        node.groups.registered_as(node.groups.coordination(G).broker_epoch)
+        node.services.placement.registered_as(node.services.placement.coordination(G).broker_epoch)
         return await call(node, *arguments, **fields)
 
     [listed] = (await first_to_ask(ask, ApiKey.LIST_GROUPS, 5)).groups
@@ -84,7 +84,9 @@ async def test_each_api_reads_the_stored_group(first, start_broker):
 
 async def test_a_new_coordinator_loads_a_group_that_nobody_asks_for(first, start_broker):
     async with await start_broker(2, stop=True) as second:
-        await eventually(lambda: first.groups.refusal(G) and not second.groups.refusal(G))
+        await eventually(
+            lambda: first.services.placement.refusal(G) and not second.services.placement.refusal(G)
+        )
         member = await join(second, session_timeout=timedelta(minutes=10))
     await eventually(lambda: first.groups.get(G))
     assert member["member_id"] in first.groups.get(G).members

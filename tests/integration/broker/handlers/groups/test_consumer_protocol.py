@@ -63,7 +63,7 @@ async def test_member_keeps_epoch_and_partitions_when_the_coordinator_changes(no
     await node_cluster.create(1, 2, 3)
 
     async def beat(epoch):
-        node = node_cluster.nodes[node_cluster.any.groups.coordinator("g").broker_id]
+        node = node_cluster.nodes[node_cluster.any.services.placement.coordinator("g").broker_id]
         async with KafkaWire(node.port("PLAINTEXT")) as wire:
             response = await wire.ask(
                 ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, heartbeat("g", "m", "t", epoch)
@@ -73,7 +73,7 @@ async def test_member_keeps_epoch_and_partitions_when_the_coordinator_changes(no
 
     joined = await beat(0)
     assert joined.assignment.topic_partitions[0].partitions == (0,)
-    await node_cluster.stop(node_cluster.any.groups.coordinator("g").broker_id)
+    await node_cluster.stop(node_cluster.any.services.placement.coordinator("g").broker_id)
     assert await eventually(lambda: beat(joined.member_epoch)) == joined
 
 

@@ -167,7 +167,7 @@ async def test_delivery_state_survives_a_leader_change(node_cluster):
     await node_cluster.produce(*[b"v"] * 5)
     nodes, topic_id = node_cluster.nodes, to_uuid(node_cluster.any.view.topic("t").topic_id)
     async with KafkaWire(
-        nodes[nodes[1].groups.coordinator("g").broker_id].port("PLAINTEXT")
+        nodes[nodes[1].services.placement.coordinator("g").broker_id].port("PLAINTEXT")
     ) as wire:
         await wire.ask(ApiKey.ALTER_SHARE_GROUP_OFFSETS, 0, set_start_offset("g", "t", 0))
     await node_cluster.values(2)

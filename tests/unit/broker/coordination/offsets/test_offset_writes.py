@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import GroupSettings, JoinRequest, MemberIdentity
+from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
@@ -80,7 +81,7 @@ class Groups:
         self.store = HeldStore()
         self.view = ClusterView()
         self.coordinator = GroupCoordinator(
-            node_id=1,
+            placement=GroupPlacement(node_id=1, view=self.view),
             view=self.view,
             offsets=self.store,
             settings=GroupSettings(initial_rebalance_delay_ms=0),

@@ -19,7 +19,7 @@ from aquifer_broker.coordination.assigned.patterns import Pattern
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.group import Group
 from aquifer_broker.coordination.classic.values import GroupRecord, GroupState
-from aquifer_broker.coordination.group_placement import GroupRefusedError, Moved
+from aquifer_broker.coordination.group_placement import GroupPlacement, GroupRefusedError, Moved
 from aquifer_broker.coordination.limits import THREAD_FROM_BYTES, empty_group_bytes
 
 _VIEW_WAIT_S: Final = 5.0
@@ -67,18 +67,24 @@ class GroupCache:
     """
 
     def __init__(
-        self, store: GroupStateStore, coordinator: GroupCoordinator, view: ClusterView, clock: Clock
+        self,
+        store: GroupStateStore,
+        coordinator: GroupCoordinator,
+        placement: GroupPlacement,
+        view: ClusterView,
+        clock: Clock,
     ) -> None:
         self.entries: dict[str, Entry] = {}
         self._store = store
         self._coordinator = coordinator
+        self._placement = placement
         self._view = view
         self._clock = clock
         self._memory = coordinator.memory
 
     async def load(self, group_id: str) -> Entry:
         """The entry of a group that this broker coordinates."""
-        self._coordinator.coordination(group_id)
+        self._placement.coordination(group_id)
         entry = self.entries.get(group_id) or self.entries.setdefault(group_id, Entry(group_id))
         entry.used_ms = self._now_ms()
         if not entry.ready:
@@ -199,7 +205,7 @@ class GroupCache:
     async def _try_put(self, entry: Entry, stored: StoredGroup) -> bool:
         """Writes the group once. Returns False if a broker has registered meanwhile. The view then shows that broker, and the write may be retried."""
         self._check_cached(entry)
-        coordination = self._coordinator.coordination(entry.group_id)
+        coordination = self._placement.coordination(entry.group_id)
         try:
             await self._store.put(entry.group_id, stored, entry.version, coordination)
         except (ConcurrentUpdateError, PreconditionError) as error:

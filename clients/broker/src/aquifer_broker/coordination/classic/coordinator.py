@@ -54,7 +54,7 @@ class GroupCoordinator:
     def __init__(
         self,
         *,
-        node_id: int,
+        placement: GroupPlacement,
         view: ClusterView,
         offsets: OffsetStore,
         settings: GroupSettings,
@@ -64,17 +64,12 @@ class GroupCoordinator:
         self.offsets = offsets
         self.memory = GroupMemory()
         self._writes = CoordinatedOffsets(offsets=offsets, view=view)
-        self._placement = GroupPlacement(node_id=node_id, view=view)
+        self._placement = placement
         self._settings = settings
         self._groups: dict[str, Group] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._turns = OffsetWriteLocks()
         self._placement.on_moved(self._drop_moved)
-        self.registered_as = self._placement.registered_as
-        self.on_moved = self._placement.on_moved
-        self.coordinator = self._placement.coordinator
-        self.refusal = self._placement.refusal
-        self.coordination = self._placement.coordination
 
     def get(self, group_id: str) -> Group | None:
         """A classic group in memory."""
@@ -93,7 +88,7 @@ class GroupCoordinator:
             GroupRefusedError: this broker does not coordinate the group.
             UnavailableError, TimeoutError: the group could not be loaded.
         """
-        self.coordination(group_id)
+        self._placement.coordination(group_id)
         group = self._groups.get(group_id)
         if group is None or group.protocol_type is None:
             return None
@@ -122,7 +117,7 @@ class GroupCoordinator:
 
     async def flush(self, group_id: str) -> ErrorCode:
         """Stores the changes of a durable group; returns why that failed, or NONE."""
-        return self.refusal(group_id)
+        return self._placement.refusal(group_id)
 
     def _new_group(self, group_id: str) -> Group:
         return Group(group_id, self._settings, clock=self._clock, is_durable=self._is_durable)
@@ -138,7 +133,7 @@ class GroupCoordinator:
 
     async def join(self, group_id: str, request: JoinRequest) -> JoinResult:
         """Waits until the rebalance is complete."""
-        refusal = self.refusal(group_id)
+        refusal = self._placement.refusal(group_id)
         if refusal is not ErrorCode.none:
             return JoinResult(error=refusal, member_id=request.identity.member_id)
         group = self._groups.get(group_id)
@@ -163,7 +158,7 @@ class GroupCoordinator:
 
     async def sync(self, group_id: str, request: SyncRequest) -> SyncResult:
         """Waits until the leader has sent the assignments, and they are stored."""
-        refusal = self.refusal(group_id)
+        refusal = self._placement.refusal(group_id)
         if refusal is not ErrorCode.none:
             return SyncResult(error=refusal)
         group = self._groups.get(group_id)
@@ -180,7 +175,7 @@ class GroupCoordinator:
 
     def heartbeat(self, group_id: str, identity: MemberIdentity, generation_id: int) -> ErrorCode:
         """Renews a member's session."""
-        refusal = self.refusal(group_id)
+        refusal = self._placement.refusal(group_id)
         group = self._groups.get(group_id)
         if refusal is not ErrorCode.none or group is None:
             return refusal or ErrorCode.unknown_member_id
@@ -193,7 +188,7 @@ class GroupCoordinator:
 
         Call `flush` before responding.
         """
-        refusal = self.refusal(group_id)
+        refusal = self._placement.refusal(group_id)
         if refusal is not ErrorCode.none:
             return refusal
         group = self._groups.get(group_id)
@@ -215,14 +210,14 @@ class GroupCoordinator:
         Raises:
             UnavailableError, TimeoutError: the write failed, or timed out behind earlier writes.
         """
-        refusal = self.refusal(group_id)
+        refusal = self._placement.refusal(group_id)
         if refusal is not ErrorCode.none:
             return refusal
         partitions = [(offset.topic, offset.partition) for offset in offsets]
         async with self.writing(group_id, partitions):
             while True:
                 try:
-                    coordination = self.coordination(group_id)
+                    coordination = self._placement.coordination(group_id)
                     error = self._check_commit(group_id, identity, generation_id)
                     if error is not ErrorCode.none or not offsets:
                         return error
@@ -234,7 +229,7 @@ class GroupCoordinator:
 
     def note_offsets(self, group_id: str) -> None:
         """Creates an empty group for an id under which offsets were stored without members."""
-        if group_id not in self._groups and not self.refusal(group_id):
+        if group_id not in self._groups and not self._placement.refusal(group_id):
             group = self._groups[group_id] = self._new_group(group_id)
             self._arm(group)
 
@@ -279,11 +274,11 @@ class GroupCoordinator:
             UnavailableError, TimeoutError: the offsets could not be deleted.
             GroupRefusedError: this broker has lost the group meanwhile.
         """
-        refusal = self.refusal(group_id)
+        refusal = self._placement.refusal(group_id)
         if refusal is not ErrorCode.none:
             return refusal
         async with self.writing(group_id):
-            coordination = self.coordination(group_id)
+            coordination = self._placement.coordination(group_id)
             known = group_id in self._groups or await self.offsets.has_offsets(group_id)
             group = self._groups.get(group_id)
             if group is not None and group.state is not GroupState.EMPTY:

@@ -69,7 +69,7 @@ class ListGroupsHandler(ApiHandler):
             async for group_id in in_turns(stored)
             if group_id not in here
             and group_id not in others
-            and groups.refusal(group_id) is ErrorCode.none
+            and self._services.placement.refusal(group_id) is ErrorCode.none
         ]
         listed += [
             {

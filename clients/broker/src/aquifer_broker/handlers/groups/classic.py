@@ -51,7 +51,7 @@ class FindCoordinatorHandler(ApiHandler):
                 check(TRANSACTIONAL_ID, len(key.encode()), ErrorCode.invalid_request)
         except Exception as error:
             return {**missing, **error_fields(error)}
-        broker = self._services.groups.coordinator(key)
+        broker = self._services.placement.coordinator(key)
         entry = broker_entry(broker, call.client.listener) if broker is not None else None
         if entry is None:
             return {**missing, "error_message": "no broker is available"}

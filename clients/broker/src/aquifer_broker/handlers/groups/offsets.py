@@ -170,7 +170,7 @@ class OffsetFetchHandler(ApiHandler):
     async def _group(self, asked: Any, *, stable: bool) -> dict[str, Any]:
         if asked.topics is not None:
             asked = replace(asked, topics=tuple(distinct_topics(asked.topics)))
-        error = self._services.groups.refusal(asked.group_id) or await self._check_member(asked)
+        error = self._services.placement.refusal(asked.group_id) or await self._check_member(asked)
         if error is ErrorCode.coordinator_not_available:
             error = _RETRY_OFFSET_FETCH
         found: list[GroupOffset] = []
@@ -271,7 +271,7 @@ class OffsetDeleteHandler(ApiHandler):
         try:
             groups = self._services.groups
             async with groups.writing(body.group_id):
-                coordination = groups.coordination(body.group_id)
+                coordination = self._services.placement.coordination(body.group_id)
                 error, subscribed = await self._refusal(body.group_id, names)
                 codes |= dict.fromkeys(subscribed, ErrorCode.group_subscribed_to_topic)
                 free = {

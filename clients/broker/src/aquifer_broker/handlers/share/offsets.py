@@ -133,7 +133,7 @@ class ShareOffsetsHandlers:
         }
 
     async def _describe_group(self, requested: Any) -> list[dict[str, Any]]:
-        self._groups.coordination(requested.group_id)
+        self._services.placement.coordination(requested.group_id)
         await self._groups.check_id(requested.group_id)
         stored: dict[str, dict[int, ShareState]] = {}
         for state in await self._groups.states.shares(requested.group_id):
