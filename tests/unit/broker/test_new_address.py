@@ -84,8 +84,8 @@ async def test_the_addresses_of_this_machine_are_recognised():
     assert "127.0.0.1" in await new_address._own_addresses("localhost")
 
 
-@pytest.mark.parametrize(("code", "roster"), [("UNIMPLEMENTED", []), ("INTERNAL", None)])
-async def test_an_unreadable_roster_is_logged_and_not_taken_for_an_empty_one(code, roster):
+@pytest.mark.parametrize("code", ["UNIMPLEMENTED", "INTERNAL"])
+async def test_an_unreadable_roster_is_logged_and_not_taken_for_an_empty_one(code):
     async def refuse(_, context):
         await context.abort(grpc.StatusCode[code], "no")
 
@@ -97,7 +97,7 @@ async def test_an_unreadable_roster_is_logged_and_not_taken_for_an_empty_one(cod
     try:
         async with connect(f"127.0.0.1:{port}") as channel:
             with capture_logs() as logged:
-                assert await known_replicas(channel) == roster
+                assert await known_replicas(channel) is None
     finally:
         await server.stop(None)
-    assert any(line["event"] == "roster_not_read" for line in logged) == (roster is None)
+    assert any(line["event"] == "roster_not_read" for line in logged)
