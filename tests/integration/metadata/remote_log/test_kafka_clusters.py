@@ -215,7 +215,7 @@ async def test_a_watch_that_keeps_failing_is_an_error(stub, admin):
     assert "PERMISSION_DENIED" in found[0]["cause"]
 
 
-async def test_the_refused_watch_of_a_released_jar_is_an_error(
+async def test_a_refused_watch_of_one_partition_is_an_error(
     metadata_channel, admin, monkeypatch
 ):
     method = "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition"
@@ -227,7 +227,7 @@ async def test_the_refused_watch_of_a_released_jar_is_an_error(
     with pytest.raises(UnavailableError):
         await anext(RemoteLogMetadataServiceStub(metadata_channel).WatchPartition(request))
     [finding] = await watch_findings(admin)
-    assert "Upgrade the Kafka plugin" in finding["cause"]
+    assert "Use WatchSegments" in finding["cause"]
     monkeypatch.setattr(stream_limits, "_REFUSAL_KEPT_S", 0)
     assert not await watch_findings(admin)
 
