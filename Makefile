@@ -26,6 +26,7 @@ STATELESS :=
 STORE :=
 DATABASE :=
 PORT_OFFSET :=
+COMMIT :=
 STATELESS_true := --stateless
 STATELESS_false := --no-stateless
 TARGETS := requests batches wal manifests
@@ -70,6 +71,9 @@ dist: setup ## Build the wheel, the plugin and, with helm, the chart into dist/,
 release: setup ## The same with the chart and the images (also needs helm and docker)
 	@rm -rf dist
 	@PATH="$(CURDIR)/build/tools/bin:$$PATH" $(BIN)/python deploy/dist.py dist --complete
+pin-release: setup ## Let a release write the data set that tests/stored opens from then on (COMMIT=its commit or tag)
+	$(if $(COMMIT),,$(error name the release, as in COMMIT=v0.8.0))
+	$(RUN) PYTHONPATH=tests $(BIN)/python -m stored.pin "$(COMMIT)" $(ARGS)
 
 ##@ Check
 fmt: setup ## Format the code
@@ -141,4 +145,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
-.PHONY: help setup lock clean java dist release fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-hosts test-containers soak simulate fuzz bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java dist release pin-release fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-hosts test-containers soak simulate fuzz bench demo demo-kafka demo-diskless up down status

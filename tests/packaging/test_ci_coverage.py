@@ -29,6 +29,7 @@ CAPABILITIES = {
     "crashes": "chaos/test_crashes no_acknowledged_record",
     "lost disks": "chaos/test_lost_disks a_leader_with_an_empty_disk_resumes",
     "rebuilds": "e2e/test_lost_region the_page_recovers",
+    "the data of every release": "stored/test_opening a_release_is_migrated_and_rebuilt",
     "the chart, security and the console": "e2e/test_helm_release main_job",
     "traces": "e2e/test_trace_edges a_copy_is_one_trace",
     "the plugin's copy and cold read": f"{PLUGIN}/test_copy_and_consume stock_clients_read",

@@ -31,6 +31,7 @@ async def listed(pair, what, bootstrap):
     return outcome.document[what]
 
 
+@pytest.mark.wide
 async def test_records_and_groups_move_with_their_offsets(linked_pair):
     pair, target = linked_pair, linked_pair.target
     await pair.create(retention_ms="-1")

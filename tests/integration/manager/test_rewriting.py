@@ -73,6 +73,7 @@ def table(records):
     return {each[1]: each[2] for each in compacted(records)}
 
 
+@pytest.mark.wide
 async def test_merged_segments_read_the_same(tmp_path, metadata_dsn, monkeypatch):
     async with rewritten_topic(
         tmp_path, metadata_dsn, monkeypatch, "aquifer.expiration.paused=true"

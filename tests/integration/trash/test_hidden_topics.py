@@ -17,6 +17,7 @@ from fixtures.polling import eventually
 from fixtures.stack.trash_cluster import KINDS, REBUILD
 
 
+@pytest.mark.wide
 async def test_deleted_topics_move_off_a_drained_broker_beside_their_namesakes(cluster):
     for topic in KINDS:
         await cluster.create(topic)

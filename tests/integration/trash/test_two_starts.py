@@ -22,6 +22,7 @@ async def assert_restores(cluster, topic, offsets):
     assert not (await cluster.json(f"aquifer trash list {topic}"))["segments"]
 
 
+@pytest.mark.wide
 async def test_deleted_records_return_from_inside_a_segment_and_from_before_the_roll(cluster):
     for topic in TIERED:
         await cluster.create(topic)

@@ -18,7 +18,6 @@ from fixtures.stack.recoverable_cluster import RecoverableCluster
 from kio.schema.errors import ErrorCode
 
 both_protocols = pytest.mark.parametrize("protocol", [1, 2])
-both_outcomes = pytest.mark.parametrize("commit", [True, False])
 
 
 async def finish(producer, *, commit):
@@ -84,7 +83,7 @@ def no_background_check(monkeypatch):
     monkeypatch.setattr("aquifer_broker.transactions.components.is_held_back", lambda _: False)
 
 
-@both_outcomes
+@pytest.mark.parametrize("commit", [pytest.param(True, marks=pytest.mark.wide), False])
 async def test_a_new_leader_restores_the_outcome_that_the_coordinator_recorded(disk, commit):
     producer = await disk.begin(1)
     await finish(producer, commit=commit)

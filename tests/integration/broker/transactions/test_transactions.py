@@ -80,7 +80,7 @@ async def test_librdkafka_commits_aborts_and_is_fenced_across_brokers(node_clust
         assert await read_committed(node_cluster.bootstrap, topic) == [b"0", b"2", b"4"]
 
 
-@both_protocols
+@pytest.mark.parametrize("protocol", [pytest.param(1, marks=pytest.mark.wide), 2])
 async def test_a_new_coordinator_completes_a_prepared_transaction(node_cluster, protocol):
     cluster = node_cluster
     await create(cluster.any, "u", 2)
