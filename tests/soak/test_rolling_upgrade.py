@@ -30,6 +30,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.apache_kafka.cluster import KafkaSuite, KafkaTopic, in_a_loop, kafka_stack_settings
 from fixtures.clients.kafka_traffic import assert_same, consume
 from fixtures.clients.steady_traffic import SteadyTraffic
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.deployment.main_job import aquifer_command, succeed
 from fixtures.deployment.members import ROOT
 from fixtures.deployment.previous_release import PREVIOUS_COMMIT
@@ -76,9 +77,16 @@ class UpgradingSuite(RunningSuite):
             self.stack.supervisor.child(name).spec = self._current[name]
         assert psutil.Process(self.pid(name)).cmdline()[0] == sys.executable
 
+    def aquifer(self, *words):
+        """Returns the argv of a command. Apache Kafka needs no manager."""
+        stack = self.stack
+        return aquifer_command(
+            lambda name: stack.address(name) if stack.runs(name) else CLOSED_ADDRESS
+        )(*words)
+
     async def status(self):
         """Returns what `aquifer status` says, whether or not it fails."""
-        argv = aquifer_command(self.stack.address)("status", "--json")
+        argv = self.aquifer("status", "--json")
         return json.loads((await run_program(argv, timeout_s=DEADLINE_S, errors_apart=True)).output)
 
     async def check_level(self, behind):
@@ -88,7 +96,7 @@ class UpgradingSuite(RunningSuite):
             found = (await self.status())["cluster_level"]
             return found if found and len(found["behind"]) == behind else None
 
-        found = await eventually(level, DEADLINE_S, 1)
+        found = await eventually(level, interval_s=1)
         assert found["level"] == (previous_release.LEVEL if behind else LATEST_LEVEL)
 
     async def check_healthy(self):
@@ -97,7 +105,7 @@ class UpgradingSuite(RunningSuite):
             assert status["ok"], status["errors"]
             return True
 
-        await eventually(is_healthy, DEADLINE_S, 2)
+        await eventually(is_healthy, 120, 2)
         assert not [each.name for each in self.stack.supervisor.status() if each.restarts]
 
     @asynccontextmanager
@@ -270,7 +278,6 @@ async def upgrade_under_load(cluster, topics, steps):
             if number:
                 await cluster.check_level(behind=len(steps) - number)
 
-    aquifer = aquifer_command(cluster.stack.address)
     for topic, traffic in zip(topics, load, strict=True):
         acked = traffic.acked
         assert [record.offset for record in acked] == list(range(len(acked)))
@@ -278,7 +285,7 @@ async def upgrade_under_load(cluster, topics, steps):
         assert_same(
             await asyncio.to_thread(consume, cluster.bootstrap, topic.name, len(acked)), acked
         )
-        await succeed(aquifer("segments", "verify", "--topic", topic.name))
+        await succeed(cluster.aquifer("segments", "verify", "--topic", topic.name))
     await cluster.check_healthy()
 
 
@@ -293,7 +300,7 @@ async def test_brokers_with_disks(with_disks):
 
     for topic in topics:
         await topic.until_cold()
-        await succeed(aquifer_command(cluster.stack.address)("scrub", topic.name))
+        await succeed(cluster.aquifer("scrub", topic.name))
     assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))
     async with cluster.downgraded("broker-3") as broker:
         assert await asyncio.wait_for(broker.wait(), DEADLINE_S) != 0
@@ -344,6 +351,6 @@ async def test_stateless_brokers(stateless):
     assert [record.offset for record in acked] == list(range(len(acked)))
     assert_same(await asyncio.to_thread(consume, cluster.bootstrap, "steady", len(acked)), acked)
     assert any("steady" in key for key in stack.object_sizes()), "nothing was tiered"
-    await succeed(aquifer_command(stack.address)("segments", "verify", "--topic", "steady"))
+    await succeed(cluster.aquifer("segments", "verify", "--topic", "steady"))
     await cluster.check_healthy()
     assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))
