@@ -1,6 +1,6 @@
 """ISR changes, and clean, preferred and unclean elections."""
 
-from aquifer_core.cluster_metadata.topology import NO_LEADER, REPLICATION_FEATURE, LogEnd
+from aquifer_core.cluster_metadata.topology import NO_LEADER, LogEnd
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 from aquifer_core.ids import KafkaUuid
 from fixtures.broker.cluster_steps import (
@@ -140,7 +140,6 @@ async def test_an_unclean_leader_of_a_diskless_topic_must_be_able_to_recover(met
     await lose_the_isr(
         metadata,
         {"diskless.enable": "true", "diskless.mode": "leader"},
-        features=(REPLICATION_FEATURE,),
     )
     [result] = await metadata.elect_leaders([("t", 0)], unclean=True)
     assert (result.error.reason, result.partition.leader) == (ErrorReason.NOT_LEADER, NO_LEADER)

@@ -8,7 +8,6 @@ from aquifer_admin.moves import execution
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_admin.services.metadata import Metadata
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
-from aquifer_core.cluster_metadata.topology import REPLICATION_FEATURE
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
@@ -117,10 +116,7 @@ async def service(metadata_server):
     address = f"127.0.0.1:{metadata_server.port}"
     async with connect(address) as channel:
         stub = ClusterMetadataServiceStub(channel)
-        leases = {
-            each: await register(stub, each, endpoints=[], features=[REPLICATION_FEATURE])
-            for each in (1, 2, 3)
-        }
+        leases = {each: await register(stub, each, endpoints=[]) for each in (1, 2, 3)}
         await create(stub, "t", assignments=[pb.ReplicaAssignment(replicas=[1, 2])])
         yield AdminCommand(metadata=address), stub, leases
 

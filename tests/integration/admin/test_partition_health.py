@@ -2,7 +2,6 @@
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_rpc.channel import connect
@@ -49,12 +48,11 @@ async def test_status_and_metrics_report_the_partitions_of_a_stopped_broker(
 async def test_status_counts_a_recovering_leader(admin_suite):
     async with connect(admin_suite.admin.metadata) as channel:
         stub = ClusterMetadataServiceStub(channel)
-        features = [LEADER_RECOVERY_FEATURE]
-        lease = await register(stub, 7, endpoints=[], features=features)
+        lease = await register(stub, 7, endpoints=[])
         await create(stub, "on-7", assignments=[pb.ReplicaAssignment(replicas=[7])])
         stop = pb.UnregisterBrokerRequest(broker_id=7, broker_epoch=lease.broker_epoch)
         await call_unary(stub.UnregisterBroker, stop)
-        await register(stub, 7, endpoints=[], features=features)
+        await register(stub, 7, endpoints=[])
 
     status = (await admin_suite.admin.run("status", "--json")).document
     rows = status["unhealthy_partitions"]

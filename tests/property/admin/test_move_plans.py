@@ -7,7 +7,6 @@ from random import Random
 import pytest
 from aquifer_admin.moves.plan import Goal, plan_moves
 from aquifer_core.cluster_metadata.topology import (
-    REPLICATION_FEATURE,
     STATELESS_FEATURE,
     BrokerInfo,
     IsrChange,
@@ -24,9 +23,7 @@ BALANCE = Goal(balance=True)
 
 
 def broker(broker_id, rack="", *features):
-    return BrokerInfo(
-        broker_id=broker_id, incarnation="", rack=rack, features=(REPLICATION_FEATURE, *features)
-    )
+    return BrokerInfo(broker_id=broker_id, incarnation="", rack=rack, features=tuple(features))
 
 
 def topic(name, assignment, configs=CLASSIC):

@@ -14,12 +14,11 @@ from aquifer_core.journal.entries import Bounds, Kind, batch_of, split_entries
 from aquifer_core.journal.placeholder import append_materialised, parse_placeholder
 from aquifer_core.journal.rounds import Head
 from aquifer_core.journal.store import StoredLog
-from aquifer_core.journal.stubs import brief
 from aquifer_core.producers.errors import ProducerError
 from aquifer_core.producers.values import AppendOrigin
 from fixtures.broker.logs import end_marker
 from fixtures.coordinator.commits import FIRST_EPOCH, KEYS, commit_of, producer_batch, snapshot_with
-from fixtures.coordinator.journals import amend
+from fixtures.coordinator.journals import amend, brief
 
 KEY = KEYS[0]
 

@@ -6,9 +6,9 @@ import pytest
 from aquifer_coordinator.domain import log as log_module
 from aquifer_core.journal.commits import Code, EndRequest
 from aquifer_core.journal.following import Position
-from aquifer_core.journal.stubs import brief
 from aquifer_core.producers.state import ProducerState
 from fixtures.coordinator.commits import FIRST_EPOCH, KEYS, commit_of, snapshot_with
+from fixtures.coordinator.journals import brief
 from fixtures.coordinator.world import in_world
 
 ROW_BYTES, HEADER_BYTES = 46, 10

@@ -8,8 +8,7 @@ Only the client retries, because retries at several layers would multiply.
 
 import asyncio
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Final
 
 import grpc
@@ -142,7 +141,7 @@ def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
     Long texts and metadata values are truncated so that the status fits in the trailers.
     """
     if isinstance(error, NotImplementedError):
-        # A servicer that was written before its service gained the method.
+        # A servicer that lacks a method of its service.
         return status_pb2.Status(
             code=StatusCode.UNIMPLEMENTED.value[0], message="method not implemented"
         )
@@ -203,21 +202,9 @@ def from_rpc_error(error: grpc.aio.AioRpcError) -> AquiferError:
 
 
 def is_unimplemented(error: AquiferError) -> bool:
-    """Whether the peer does not know the method: it is older than this process."""
+    """Whether the peer does not serve the method. Callers use it to explain the failure, and never to go on without an answer."""
     cause = error.__cause__
     return isinstance(cause, grpc.aio.AioRpcError) and cause.code() is StatusCode.UNIMPLEMENTED
-
-
-@contextmanager
-def if_unimplemented(instead: Exception | None = None) -> Iterator[None]:
-    """Suppresses the error of a service that is too old to know a call, or raises another instead."""
-    try:
-        yield
-    except AquiferError as error:
-        if not is_unimplemented(error):
-            raise
-        if instead is not None:
-            raise instead from error
 
 
 def is_connect_failure(error: AquiferError) -> bool:
@@ -263,6 +250,8 @@ def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> Aquifer
     cls = _BY_CODE.get(code, core.InternalError)
     if code not in _BY_CODE:
         text = f"{code.name}: {text}"
+    if code is StatusCode.UNIMPLEMENTED:
+        text += "; check that the address leads to the right service, or finish the upgrade"
     return cls(text, retry_after_ms=retry_after_ms)
 
 

@@ -6,8 +6,6 @@ import pytest
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import (
-    LEADER_RECOVERY_FEATURE,
-    REPLICATION_FEATURE,
     BrokerInfo,
     Coordination,
     GroupOffset,
@@ -33,9 +31,8 @@ class Cluster:
         self.leader_epoch = -1
 
     async def register(self, broker_id):
-        features = (REPLICATION_FEATURE, LEADER_RECOVERY_FEATURE)
         incarnation = str(KafkaUuid.random())
-        broker = BrokerInfo(broker_id=broker_id, incarnation=incarnation, features=features)
+        broker = BrokerInfo(broker_id=broker_id, incarnation=incarnation)
         return (await self.metadata.register_broker(broker)).broker_epoch
 
     async def crash(self):

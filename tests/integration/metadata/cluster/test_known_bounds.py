@@ -10,7 +10,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.audit_service_pb2 import AcceptGapsRequest
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.health.bounds import DECLARED_STARTS_FEATURE, Basis
+from aquifer_core.health.bounds import Basis
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.bounds_audit import BoundsAudit
@@ -25,7 +25,6 @@ from fixtures.metadata.cluster_calls import create, fence, register, snapshot
 from sqlalchemy import text
 
 ROSE, FELL = ("log_start_rose", "error"), ("log_end_fell", "error")
-FEATURES = ["replication", DECLARED_STARTS_FEATURE]
 
 
 class Cluster:
@@ -60,7 +59,7 @@ class Cluster:
 
 @pytest.fixture
 async def cluster(metadata_channel, cluster_stub):
-    await register(cluster_stub, 1, features=FEATURES)
+    await register(cluster_stub, 1)
     return Cluster(metadata_channel, cluster_stub)
 
 

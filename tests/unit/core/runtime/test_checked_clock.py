@@ -29,14 +29,6 @@ def test_a_jump_between_comparisons_is_noticed_at_once():
 def test_nothing_expires_before_the_first_comparison():
     clock = CheckedClock(ManualClock())
     assert (expiry_time_ms(clock), clock.now_ms(), clock.skew_ms()) == (0, NOW_MS, 0)
-    clock.do_without_reference()
-    assert expiry_time_ms(clock) == NOW_MS
-
-
-def test_a_reference_outlasts_a_service_that_gives_none():
-    clock = ComparedClock(ManualClock(), own_ms=DAY_MS)
-    clock.do_without_reference()
-    assert expiry_time_ms(clock) == NOW_MS
 
 
 def test_small_differences_and_slow_responses_are_no_skew():

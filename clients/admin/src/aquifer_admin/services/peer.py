@@ -133,7 +133,7 @@ class Peer:
         if is_unimplemented(error):
             option = f" ({self.role.option} or {self.role.variable})" if self.role else ""
             return UnservedCallError(
-                f"{where}: it does not serve this call ({text}); check that the address{option}"
+                f"{where}: it does not serve this call; check that the address{option}"
                 " is not that of another kind of service, or finish the upgrade"
             )
         remedy = self._remedies().get(error.reason)

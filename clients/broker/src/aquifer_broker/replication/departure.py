@@ -25,8 +25,6 @@ from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 
-DEPARTURE_FEATURE: Final = "departure"
-"""The broker answers `RequestKind.DESCRIBE_INTENT`."""
 
 _PAUSE_S: Final = 0.5
 _ANSWER_S: Final = 2.0

@@ -12,9 +12,6 @@ from aquifer_broker.peers.client import Peer, PeerClient
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.versions import ApiKey
 
-TOPIC_IDS_FEATURE: Final = "transaction-topic-ids"
-"""The broker accepts `MarkerRequest.topic_ids` and VERIFY_TRANSACTION."""
-
 _MAX_CONNECTIONS: Final = 32
 
 

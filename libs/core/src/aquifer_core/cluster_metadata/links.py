@@ -20,7 +20,6 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.text.escaping import shell_arguments, shortened
 from aquifer_core.text.patterns import alternatives, compile_pattern
 
-LINK_FEATURE: Final = "linked-topics"
 ENFORCED_ACLS_FEATURE: Final = "enforced-acls"
 """The broker denies what no ACL allows."""
 GROUPS, ACLS, QUOTAS = SKIPPABLE = ("groups", "acls", "quotas")

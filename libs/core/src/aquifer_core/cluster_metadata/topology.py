@@ -25,14 +25,8 @@ _MAX_NAME_LENGTH: Final = 249
 _LEGAL_NAME: Final = re.compile(r"[a-zA-Z0-9._-]+\Z")
 
 NO_LEADER: Final = -1
-REPLICATION_FEATURE: Final = "replication"
-LEADER_RECOVERY_FEATURE: Final = "leader-recovery"
 COORDINATED_FEATURE: Final = "coordinated-topics"
-COMPACTION_FEATURE: Final = "coordinated-compaction"
 CONVERSION_FEATURE: Final = "topic-conversion"
-VERIFIED_CONVERSION_FEATURE: Final = "verified-conversion"
-DECLARED_FACTOR_FEATURE: Final = "declared-factor"
-"""As a home, the broker serves a consumer that does not follow it to a read replica which Metadata omits."""
 STATELESS_FEATURE: Final = "stateless"
 """The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
 WITHDRAWN_FEATURE: Final = "withdrawn"
@@ -41,8 +35,6 @@ MISSED_COORDINATOR: Final = "misses="
 """Followed by an address, this feature is the broker's vote that a running coordinator cannot be reached. It comes and goes too."""
 MISSED_BROKER: Final = "misses-broker="
 """Followed by an id, this feature says that the broker cannot connect to that one."""
-YIELDING_FEATURE: Final = "yields-groups"
-"""While all live brokers have this feature, a withdrawn one coordinates no group or transaction."""
 UNKNOWN_DIRECTORY: Final = str(KafkaUuid.ZERO)
 """In `PartitionInfo.directories`, it says that the replica had a log, but not where."""
 HELD_UNTIL: Final = "heldUntil"

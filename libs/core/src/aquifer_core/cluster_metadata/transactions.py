@@ -8,9 +8,6 @@ from typing import Final, NamedTuple, Protocol
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.ids import TopicIdPartition
 
-TRANSACTIONS_FEATURE: Final = "transactions"
-CHECKED_MARKERS_FEATURE: Final = "checked-markers"
-
 
 class TransactionPhase(StrEnum):
     """The states of a transaction, under Kafka's names."""

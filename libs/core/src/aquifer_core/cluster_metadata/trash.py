@@ -10,8 +10,6 @@ TRASH_ENABLE: Final = "aquifer.trash.enable"
 """The topic config by which a topic opts out."""
 REBUILT: Final = "rebuilt"
 """The first word of the reasons that a rebuild gives. It is stored in the history of segments, so it must not change."""
-HIDDEN_TOPICS_FEATURE: Final = "hidden-topics"
-"""The broker goes on hosting a topic that is in the trash."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,9 +15,6 @@ from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.text.escaping import shell_arguments
 
-DECLARED_STARTS_FEATURE: Final = "declared-starts"
-"""The broker declares a log start before retention or DeleteRecords raises it."""
-
 _KEPT_FALLS: Final = 8
 
 

@@ -76,7 +76,7 @@ class FindingCode(StrEnum):
     CONVERSION_STUCK = "conversion_stuck", "warning", "The conversion of a topic to a coordinated one makes no progress."
     PRODUCER_BEHIND = "producer_behind", "warning", "A producer of a diskless topic waits for uploads."
     READS_CROSS_ZONES = "reads_cross_zones", "warning", "A coordinated topic's replication factor keeps a consumer with `client.rack` from reading in its zone."
-    TOPIC_OBSOLETE = "topic_obsolete", "warning", "An earlier release created one of Kafka's internal topics."
+    TOPIC_OBSOLETE = "topic_obsolete", "warning", "An ordinary topic has the name of one of Kafka's internal topics."
     PLUGIN_SILENT = "plugin_silent", "error", "A running broker of Apache Kafka does not report to this metadata service. A warning if it never has."
     BROKER_CANNOT_TIER = "broker_cannot_tier", "error", "A broker of Apache Kafka has tiering off, or other managers than the rest. A warning if it has no tiered replica."
     WATCH_FAILING = "watch_failing", "error", "A broker of Apache Kafka cannot follow its segment metadata, so its copies stall."

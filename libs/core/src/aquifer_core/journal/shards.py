@@ -15,9 +15,6 @@ BUSY_LOAD: Final = 0.7
 SHARDING_COORDINATORS: Final = 3
 """From this many coordinators on, each gets a shard. Two are an owner and its standby."""
 
-SHARDS_FEATURE: Final = "journal-shards"
-"""The broker sends a partition's batches and markers to the owner of its shard."""
-
 
 def name_in_shard(name: str, shard: int) -> str:
     """Names something that each shard has, such as a loop. That of the first shard has the plain name."""

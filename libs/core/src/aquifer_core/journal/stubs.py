@@ -23,8 +23,3 @@ def stub_size(producers: bytes) -> int | None:
     if len(producers) != STUB_BYTES or not producers.startswith(STUB_PREFIX):
         return None
     return int.from_bytes(producers[len(STUB_PREFIX) :])
-
-
-def brief(producers: bytes) -> bytes:
-    """Returns a small snapshot itself, and the stub for a large one."""
-    return producers if len(producers) <= SMALL_SNAPSHOT_BYTES else stub(len(producers))

@@ -18,17 +18,11 @@ class CheckedClock:
 
     def __init__(self, own: Clock) -> None:
         self._own = own
-        self._is_compared = False
         self._reference: tuple[int, float, float] | None = None
 
     def compare(self, reference_ms: int, *, asked_s: float) -> None:
         """Records a reference time that was requested at the monotonic time `asked_s` and has just arrived."""
         self._reference = (reference_ms, asked_s, self._own.monotonic_s())
-        self._is_compared = True
-
-    def do_without_reference(self) -> None:
-        """Lets the own clock decide alone, unless a reference was or will be given."""
-        self._is_compared = True
 
     def skew_ms(self) -> int:
         """The own clock minus the reference; 0 if they agree or there is no reference."""
@@ -41,7 +35,7 @@ class CheckedClock:
 
     def earliest_ms(self) -> int:
         """The earlier of the two times; 0 before the first comparison, so that nothing expires."""
-        return min(self._read()) if self._is_compared else 0
+        return min(self._read()) if self._reference else 0
 
     def monotonic_s(self) -> float:
         return self._own.monotonic_s()

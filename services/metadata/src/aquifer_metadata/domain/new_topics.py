@@ -12,7 +12,7 @@ from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DefaultCount:
-    """A default count. It is not certain without brokers, or if a broker is too old to report its value."""
+    """A default count. It is not certain without brokers, or if a broker has not reported its value."""
 
     value: int
     is_certain: bool

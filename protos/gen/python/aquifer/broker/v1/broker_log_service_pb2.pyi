@@ -218,9 +218,7 @@ class LogDescription(_message.Message):
     released_offset: _builtins.int
     """Remote segments of a diskless partition below this offset may be rewritten, because no replica starts from them."""
     layout: _builtins.int
-    """A hash of the role, the segments and the offsets that tiering depends on. Appends to the active segment do not change it. Present
-    if `ListLogChanges` lists the log's later changes.
-    """
+    """A hash of the role, the segments and the offsets that tiering depends on. Appends to the active segment do not change it."""
     omits_known_epochs: _builtins.bool
     """`leader_epochs` has only the entries after the request's `known_epochs`."""
     deleted_from_offset: _builtins.int

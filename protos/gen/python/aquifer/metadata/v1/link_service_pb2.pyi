@@ -323,7 +323,7 @@ class LinkReport(_message.Message):
     matches_no_group: _builtins.bool
     """The source has groups, and none of them matches the link's pattern."""
     has_checklist: _builtins.bool
-    """Always true. Only `previous_release` reads it."""
+    """The report has a checklist. Stored by 0.6.0: reports without one."""
     watches_writers: _builtins.bool
     """Always true. Only `previous_release` reads it."""
     @_builtins.property

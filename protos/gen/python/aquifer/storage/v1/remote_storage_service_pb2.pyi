@@ -1088,9 +1088,9 @@ class GetCapabilitiesResponse(_message.Message):
     read_only: _builtins.bool
     """The service refuses every write to the store."""
     knows_mirror_keys: _builtins.bool
-    """`ListKeyReferences` and `RewrapWalFiles` cover the journal's mirror."""
+    """Always true. Only `previous_release` reads it."""
     has_trash: _builtins.bool
-    """The service has `SegmentTrashService`, and `ListKeyReferences` covers the trash."""
+    """Always true. Only `previous_release` reads it."""
     @_builtins.property
     def key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """All keys of the ring."""
