@@ -49,7 +49,8 @@ async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster
         )
         assert "still local" not in events.text
         why = await AdminCommand(**coordinated_cluster.endpoints).run("why", "events", "--json")
-        assert ("not_yet_tiered" in why.out, "still_local" in why.out) == (True, False)
+        found = {row["finding"] for row in why.document["explanations"]}
+        assert ("not_yet_tiered" in found, "still_local" in found) == (True, False)
         orders = await visitor.until(
             "/topics/orders",
             "are in the bucket",
