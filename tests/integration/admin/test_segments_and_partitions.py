@@ -236,9 +236,9 @@ async def test_data_keys_are_rewrapped_with_the_active_key(admin_suite: AdminSui
     done = await admin.json("keys", "rewrap", "a")
     assert (done["ok"], done["rewrapped"]) == (True, 3)
     assert {(row["previous_key_id"], row["key_id"]) for row in done["segments"]} == {("a", "b")}
-    ring.remove("a", active="b")
     again = await admin.json("keys", "rewrap", "a")
     assert (again["ok"], again["rewrapped"]) == (True, 0)
+    ring.remove("a", active="b")
     described = await admin.json("segments", "describe", rows[0]["segment_id"])
     assert described["stored"]["key_id"] == "b"
     assert (await admin.json("segments", "verify", "--topic", "orders"))["ok"]

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from aquifer_core.bounds.records import PRODUCERS_PER_PARTITION
-from aquifer_core.formats.log_dir.producer_rows import add_outcomes, join_snapshots, merge_snapshots
+from aquifer_core.formats.log_dir.producer_rows import add_outcomes, join_snapshots
 from aquifer_core.formats.log_dir.producer_snapshot import decode_producers, encode_producers
 from aquifer_core.journal.entries import Marker
 from aquifer_core.producers.state import ProducerState
@@ -79,7 +79,7 @@ def test_a_transaction_does_not_reopen_if_its_producer_expires_before_its_change
     end(state, 1)
     assert state.remove_expired(10, 1) == 1
 
-    merged = merge_snapshots(before, state.take_changes())
+    merged = join_snapshots([before, state.take_changes()])
 
     assert ProducerState.from_snapshot(0, merged).first_unstable_offset is None
 

@@ -117,9 +117,10 @@ async def rewrap_key(
         raise UsageError(
             f"key {key_id!r} is still active; activate another on every storage service first"
         )
-    await require_known_key(session, key_id)
     stored = await session.storage.stored_segments("", _WHOLE_STORE_S)
     segments = [segment.metadata for segment in stored if segment.key_id == key_id]
+    if not segments:  # Otherwise the key is not misspelt, and each segment says that it is missing.
+        await require_known_key(session, key_id)
     outcomes = await rewrap_segments(session, segments, progress)
     response = await session.storage.rewrap_wal_files.within(_WHOLE_STORE_S)(key_id=key_id)
     return outcomes, response.rewrapped, response.mirror_objects

@@ -60,14 +60,6 @@ def join_snapshots(snapshots: Iterable[bytes]) -> bytes:
     return snapshot_of([rows_of(snapshot) for snapshot in snapshots if snapshot])
 
 
-def merge_snapshots(earlier: bytes, later: bytes) -> bytes:
-    """As `join_snapshots`, but keeps only the last entry of each producer."""
-    if not (earlier and later):
-        return earlier or later
-    producers = split_producers(join_snapshots((earlier, later)))
-    return snapshot_of({producer_id: rows for producer_id, rows, _, _ in producers}.values())
-
-
 def split_producers(snapshot: bytes) -> Iterator[tuple[int, bytes, int, int]]:
     """Yields each producer's id, rows, timestamp, and the first offset of its open transaction or -1.
 

@@ -36,18 +36,18 @@ class TrashIntake:
 
     def __init__(
         self,
-        _objects: ObjectStore,
-        _keys: ObjectKeys,
-        _ask: AskDisposal,
-        _clock: Clock,
-        _on_added: Callable[[TrashEntry], None],
+        objects: ObjectStore,
+        keys: ObjectKeys,
+        ask: AskDisposal,
+        clock: Clock,
+        on_added: Callable[[TrashEntry], None],
     ) -> None:
-        self.__objects = _objects
-        self.__keys = _keys
-        self.__ask = _ask
-        self.__clock = _clock
-        self.__on_added = _on_added
-        self._entries = TrashEntries(_objects, _keys)
+        self._objects = objects
+        self._keys = keys
+        self._ask = ask
+        self._clock = clock
+        self._on_added = on_added
+        self._entries = TrashEntries(objects, keys)
         self._was_off = False
 
     async def keep(self, metadata: RemoteLogSegmentMetadata) -> Intake:
@@ -57,10 +57,10 @@ class TrashIntake:
             UnavailableError: Metadata or the store does not respond.
         """
         disposal = await self._disposal(metadata.segment_id)
-        keys = self.__keys.of(metadata)
+        keys = self._keys.of(metadata)
         manifest: Manifest | None = None
         try:
-            data = await self.__objects.get(keys.manifest)
+            data = await self._objects.get(keys.manifest)
             if (manifest := decode_manifest(data, keys.manifest)) is None:
                 return Intake.UNWANTED if restored_as(data) is None else Intake.KEPT
         except RemoteResourceNotFoundError:
@@ -71,37 +71,37 @@ class TrashIntake:
             pass
         if not disposal.keep_ms:
             if manifest is not None and manifest.origin is not None:
-                origin = self.__keys.of(manifest.data_metadata)
-                await self.__objects.delete(await self._entries.held_keys(origin, keys))
+                origin = self._keys.of(manifest.data_metadata)
+                await self._objects.delete(await self._entries.held_keys(origin, keys))
             elif disposal.grace_ms and await self._entries.other_holder(keys):
                 # A replica of the bucket can still have the manifest of a segment that was deleted and restored.
-                await self.__objects.delete([keys.manifest])
+                await self._objects.delete([keys.manifest])
                 return Intake.KEPT
             is_whole = manifest is not None and manifest.origin is None
             return Intake.UNWANTED_AND_WHOLE if is_whole else Intake.UNWANTED
         # Data whose manifest is lost cannot be restored, but it waits in case the manifest turns up.
-        if manifest is None and not await self.__objects.is_stamped(keys.log):
+        if manifest is None and not await self._objects.is_stamped(keys.log):
             return Intake.UNWANTED
         entry = TrashEntry(
             keys=keys,
             start_offset=metadata.start_offset,
             end_offset=metadata.end_offset,
             stored_bytes=manifest.stored_bytes(0) if manifest else metadata.segment_size_bytes,
-            deleted_ms=self.__clock.now_ms(),
+            deleted_ms=self._clock.now_ms(),
             keep_ms=disposal.keep_ms,
             reason=disposal.reason,
             cluster_digest=cluster_digest(disposal.cluster_id),
             was_restored=manifest is not None and manifest.origin is not None,
         )
         # The entry comes first, because the sweep deletes data that has neither.
-        await self.__objects.put(self._entries.key_of(entry), data)
-        self.__on_added(entry)
-        await self.__objects.delete([keys.manifest])
+        await self._objects.put(self._entries.key_of(entry), data)
+        self._on_added(entry)
+        await self._objects.delete([keys.manifest])
         return Intake.KEPT
 
     async def _disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
         try:
-            disposal = await self.__ask(segment_id)
+            disposal = await self._ask(segment_id)
         except UnavailableError:
             if self._was_off:  # a cluster without a trash does not need metadata to delete
                 return Disposal()
