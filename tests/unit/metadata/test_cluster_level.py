@@ -4,18 +4,31 @@ import pytest
 from aquifer_core.health.roster import RUNNING, SILENT, STOPPED, Replica
 from aquifer_core.upgrade.level import LATEST_LEVEL
 from aquifer_metadata.domain.roster.attendance import Process
-from aquifer_metadata.domain.roster.level import LevelKeeper, level_findings
+from aquifer_metadata.domain.roster.level import LevelKeeper, Member, level_findings
 from aquifer_metadata.domain.roster.succession import replicas_of
 
 OLD, NEW = LATEST_LEVEL - 1, LATEST_LEVEL
 
 
 class Store:
-    async def broker_levels(self):
-        return {}
+    async def brokers(self):
+        return []
 
     async def raise_level(self, level):
         return level
+
+
+class Plugins:
+    """Has read no report until it is refreshed."""
+
+    def __init__(self, *reported):
+        self._reported, self._read = reported, ()
+
+    def members(self):
+        return self._read
+
+    async def refresh(self):
+        self._read = self._reported
 
 
 def run(host, level, state=RUNNING, *, began_s=9000, ended_s=0, name=None):
@@ -45,10 +58,21 @@ def run(host, level, state=RUNNING, *, began_s=9000, ended_s=0, name=None):
 )
 async def test_a_process_counts_while_it_may_come_back_unchanged(processes, remedy):
     keeper = LevelKeeper(Store())
-    behind = await keeper.review(OLD, replicas_of(processes), [])
+    behind = await keeper.review(OLD, replicas_of(processes), Plugins())
     remedies = [finding.remedy for finding in level_findings(keeper.level, behind)]
     if remedy is None:
         assert (keeper.level, remedies) == (NEW, [])
     else:
         assert keeper.level == OLD
         assert remedy in remedies[0]
+
+
+async def test_a_plugin_whose_report_is_unread_holds_the_level_back():
+    keeper, jar = LevelKeeper(Store()), Member("jar", OLD)
+    assert (await keeper.review(OLD, [], Plugins(jar)), keeper.level) == ([jar], OLD)
+
+
+@pytest.mark.parametrize(("state", "codes"), [(RUNNING, ["process_outdated"]), (STOPPED, [])])
+async def test_an_outdated_process_is_an_error_only_while_it_runs(state, codes):
+    behind = await LevelKeeper(Store()).review(NEW, replicas_of([run("a", OLD, state)]), Plugins())
+    assert [finding.code for finding in level_findings(NEW, behind)] == codes

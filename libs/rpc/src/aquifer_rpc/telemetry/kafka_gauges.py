@@ -36,7 +36,7 @@ class KafkaGauges:
 
     Attributes:
         callers: The running brokers, with whom they cannot reach.
-        levels: By cluster id and broker id, the highest cluster level that each plugin supports; None before the first reading.
+        levels: By cluster id and broker id, the highest cluster level that each plugin supports.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class KafkaGauges:
         self._findings = FindingsGauge()
         self.values: _Values = {}
         self.callers: list[Replica] = []
-        self.levels: dict[tuple[str, int], int] | None = None
+        self.levels: dict[tuple[str, int], int] = {}
         _GAUGES.add(self)
 
     async def record(self) -> None:

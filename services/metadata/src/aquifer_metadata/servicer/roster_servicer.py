@@ -1,6 +1,7 @@
 """gRPC front end of the roster, which also keeps the gauge of its findings."""
 
 import asyncio
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -65,9 +66,7 @@ class RosterServicer(RosterServiceServicer):
         """Stores the reports, raises the level if they allow it, and returns the replicas and findings after counting those in the gauge."""
         roster = await self._attendance.refresh()
         replicas = replicas_of(roster.processes.values())
-        if roster.level < LATEST_LEVEL or self._kafka.levels is None:
-            await self._kafka.record()  # The level must not rise on an old reading.
-        behind = await self._levels.review(roster.level, replicas, self._plugins())
+        behind = await self._levels.review(roster.level, replicas, _Plugins(self._kafka))
         callers = [*replicas, *self._kafka.callers]
         names = sorted({callee.address for caller in callers for callee in caller.unreachable})
         addresses = dict(zip(names, await asyncio.gather(*map(resolved, names)), strict=True))
@@ -83,12 +82,19 @@ class RosterServicer(RosterServiceServicer):
             behind=[member.name for member in behind],
         )
 
-    def _plugins(self) -> list[Member]:
-        return [
-            Member(
-                f"the plugin of {broker_name(cluster_id, broker_id)}",
-                level,
-                f"`aquifer kafka forget {shell_arguments(cluster_id, str(broker_id))}`",
-            )
-            for (cluster_id, broker_id), level in (self._kafka.levels or {}).items()
-        ]
+
+class _Plugins:
+    """Implements `Plugins`."""
+
+    def __init__(self, kafka: KafkaGauges) -> None:
+        self._kafka = kafka
+
+    def members(self) -> Iterator[Member]:
+        running = {caller.name for caller in self._kafka.callers}
+        for (cluster_id, broker_id), level in self._kafka.levels.items():
+            name = broker_name(cluster_id, broker_id)
+            forget = f"`aquifer kafka forget {shell_arguments(cluster_id, str(broker_id))}`"
+            yield Member(f"the plugin of {name}", level, "" if name in running else forget)
+
+    async def refresh(self) -> None:
+        await self._kafka.record()

@@ -5,10 +5,11 @@ one that was stopped, because an operator may be about to restart it unchanged. 
 reported, count until they are removed, as in Kafka.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, Protocol
 
 import structlog
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.health.roster import STOPPED, Replica
 from aquifer_core.text.amounts import as_duration
@@ -27,8 +28,8 @@ class LevelStore(Protocol):
     async def level(self) -> int:
         """Returns the stored level."""
 
-    async def broker_levels(self) -> Mapping[int, int]:
-        """Returns the level of every registered broker by id, whether or not it runs."""
+    async def brokers(self) -> Sequence[BrokerInfo]:
+        """Returns the registered brokers, whether or not they run."""
 
     async def raise_level(self, level: int) -> int:
         """Raises the level unless a registered broker is below the new one, and returns the stored level."""
@@ -38,12 +39,22 @@ class Member(NamedTuple):
     """A process that counts, and the highest level that it supports.
 
     Attributes:
-        release: If it is not running, what makes it stop counting.
+        absence: Empty if it runs. Otherwise what makes it stop counting.
     """
 
     name: str
     level: int
-    release: str = ""
+    absence: str = ""
+
+
+class Plugins(Protocol):
+    """The jars in Apache Kafka's brokers."""
+
+    def members(self) -> Iterable[Member]:
+        """Returns them as they were last read."""
+
+    async def refresh(self) -> None:
+        """Reads their reports, which takes long in a large cluster."""
 
 
 class LevelKeeper:
@@ -59,32 +70,37 @@ class LevelKeeper:
         check_level("this metadata service", LATEST_LEVEL, self.level)
 
     async def review(
-        self, stored_level: int, replicas: Iterable[Replica], plugins: Iterable[Member]
+        self, stored_level: int, replicas: Iterable[Replica], plugins: Plugins
     ) -> list[Member]:
-        """Raises the level as far as all processes allow, and returns those that lack this release's latest level."""
+        """Raises the level as far as all processes allow, and returns those that lack this release's latest level.
+
+        A `stored_level` of 0 means that the database has no cluster yet.
+        """
         self.level = stored_level
-        members = {member.name: member for member in (*_counted(replicas), *plugins)}
-        if stored_level < LATEST_LEVEL:
-            for broker_id, level in (await self._store.broker_levels()).items():
-                name = f"broker {broker_id}"
-                if name not in members or members[name].level > level:
-                    members[name] = Member(name, level, f"`aquifer brokers remove {broker_id}`")
-            lowest = min([int(LATEST_LEVEL), *(member.level for member in members.values())])
-            if lowest > stored_level:
+        own = list(_counted(replicas))
+        if 0 < stored_level < LATEST_LEVEL:
+            own += map(_registered, await self._store.brokers())
+            if _lowest([*own, *plugins.members()]) > stored_level:
+                await plugins.refresh()  # The level must not rise on an old reading.
+            if (lowest := _lowest([*own, *plugins.members()])) > stored_level:
                 self.level = await self._store.raise_level(lowest)
                 logger.info("cluster_level_changed", before=stored_level, level=self.level)
-        return sorted(member for member in members.values() if member.level < LATEST_LEVEL)
+        # A name may occur twice, for a broker and for replicas on the loopbacks of several hosts. The lowest level wins.
+        members = sorted([*own, *plugins.members()], key=lambda member: -member.level)
+        behind = {member.name: member for member in members if member.level < LATEST_LEVEL}
+        is_final = self.level >= LATEST_LEVEL
+        return sorted(member for member in behind.values() if not (is_final and member.absence))
 
 
 def level_findings(level: int, behind: Sequence[Member]) -> Iterator[Finding]:
-    """Yields an error for the processes that are below the level, and a warning for those that keep it from rising."""
-    if outdated := [member for member in behind if member.level < level]:
+    """Yields an error for the processes that run below the level, and a warning for the others that keep it from rising."""
+    if outdated := [member for member in behind if member.level < level and not member.absence]:
         yield FindingCode.PROCESS_OUTDATED.found(
             "cluster level",
             f"the cluster is at level {level}, which is too new for {_names(outdated)}",
             _remedy(outdated),
         )
-    if holding := [member for member in behind if member.level == level]:
+    if holding := [member for member in behind if member.level <= level and member not in outdated]:
         yield FindingCode.LEVEL_HELD_BACK.found(
             "cluster level",
             f"the cluster stays at level {level} of {LATEST_LEVEL:d} because of {_names(holding)}",
@@ -92,9 +108,17 @@ def level_findings(level: int, behind: Sequence[Member]) -> Iterator[Finding]:
         )
 
 
+def _lowest(members: Iterable[Member]) -> int:
+    return min([int(LATEST_LEVEL), *(member.level for member in members)])
+
+
+def _registered(broker: BrokerInfo) -> Member:
+    absence = "" if broker.alive else f"`aquifer brokers remove {broker.broker_id}`"
+    return Member(f"broker {broker.broker_id}", broker.level, absence)
+
+
 def _counted(replicas: Iterable[Replica]) -> Iterator[Member]:
-    """Yields the replicas that count, the lowest level last. Replicas on the loopbacks of several hosts share a name."""
-    for replica in sorted(replicas, key=lambda replica: -replica.level):
+    for replica in replicas:
         if not replica.is_gone:
             yield Member(replica.name, replica.level)
         elif replica.is_replaced:
@@ -114,6 +138,6 @@ def _names(members: Sequence[Member]) -> str:
 
 def _remedy(members: Sequence[Member]) -> str:
     upgrade = "upgrade each of them" if members[1:] else "upgrade it"
-    if (gone := next((member for member in members if member.release), None)) is None:
+    if (gone := next((member for member in members if member.absence), None)) is None:
         return upgrade
-    return f"{upgrade}. If {gone.name} is gone for good, it stops counting after {gone.release}"
+    return f"{upgrade}. If {gone.name} is gone for good, it stops counting after {gone.absence}"

@@ -1,7 +1,8 @@
 """The cluster level in PostgreSQL."""
 
-from collections.abc import Mapping
+from collections.abc import Sequence
 
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.upgrade.level import ClusterLevel
 from sqlalchemy import select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -21,9 +22,8 @@ class SqlLevelStore:
     async def level(self) -> int:
         return await self._database.read(_stored_level)
 
-    async def broker_levels(self) -> Mapping[int, int]:
-        brokers = await self._database.read(load_brokers)
-        return {broker.broker_id: broker.level for broker in brokers}
+    async def brokers(self) -> Sequence[BrokerInfo]:
+        return await self._database.read(load_brokers)
 
     async def raise_level(self, level: int) -> int:
         async def work(connection: AsyncConnection) -> int:
