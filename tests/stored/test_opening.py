@@ -67,7 +67,7 @@ async def _rebuild_after_use(cluster):
 @asynccontextmanager
 async def _migrated(cluster):
     recorded = cluster.data_set.recorded
-    # Without this cache, the manager reads the records of the metadata topic. The brokers keep theirs.
+    # Without this cache, the manager reads the records of the metadata topic.
     (cluster.root / "manager/remote-log-metadata.sqlite").unlink(missing_ok=True)
     await cluster.migrate()
     async with cluster.running(metadata_topic=recorded["metadata_topic"]):
