@@ -16,6 +16,7 @@ import psutil
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.upgrade.level import LATEST_LEVEL
 from aquifer_rpc.channel import connect
 from aquifer_standalone.kafka.cluster import name_of
 from aquifer_standalone.read_replica import ReadReplica, ReplicaSettings
@@ -165,7 +166,7 @@ async def _report_topics(suite):
         for each in range(scaled(_TOPICS))
     ]
     report = pb.KafkaBrokerReport(
-        cluster_id="source", broker_id=1, topics=topics, has_authorizer=False
+        level=LATEST_LEVEL, cluster_id="source", broker_id=1, topics=topics, has_authorizer=False
     )
     async with connect(suite.address("metadata")) as channel:
         stub, ids = KafkaClusterServiceStub(channel), [each.topic_id for each in topics]

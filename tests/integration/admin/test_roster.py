@@ -22,6 +22,7 @@ from aquifer_admin.web.attention import findings as console_findings
 from aquifer_admin.web.queries import Queries
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.health.roster import RUNNING, SILENT, STOPPED, Replica
+from aquifer_core.upgrade.level import LATEST_LEVEL
 from aquifer_metadata.adapters.postgres.cluster.roster import SqlRosterStore
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.app import running_server
@@ -300,7 +301,7 @@ async def test_a_cut_shows_until_it_heals_or_its_reporter_stops(site):
 
 
 async def test_the_plugin_s_cuts_show_too(site):
-    report = kafka_pb.KafkaBrokerReport(cluster_id="c", broker_id=7)
+    report = kafka_pb.KafkaBrokerReport(level=LATEST_LEVEL, cluster_id="c", broker_id=7)
     report.unreachable.add(service="storage", address=site.second, cause="no answer")
     method = KafkaClusterServiceStub(site.channel).ReportKafkaBroker
     await call_unary(method, kafka_pb.ReportKafkaBrokerRequest(report=report))
@@ -346,7 +347,9 @@ async def test_a_key_is_free_only_if_every_storage_replica_is_seen_without_it(si
         assert await usage() == (0, False)
         assert await usage(metadata=CLOSED_ADDRESS) == (1, None)
 
-        far = pb.ServiceReplica(service="storage", addresses=["127.0.0.1:1"], host="far")
+        far = pb.ServiceReplica(
+            level=LATEST_LEVEL, service="storage", addresses=["127.0.0.1:1"], host="far"
+        )
         far.name, far.state = "storage at 127.0.0.1:1", RUNNING
         request = pb.ReportProcessRequest(process_id=1, replica=far)
         await call_unary(RosterServiceStub(site.channel).ReportProcess, request)

@@ -29,6 +29,7 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.upgrade.level import LATEST_LEVEL
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
@@ -78,6 +79,7 @@ async def report(
     )
     topic = kafka_pb.ReportedTopic(topic_id=topic_id, name="orders", replicas=[replica])
     sent = kafka_pb.KafkaBrokerReport(
+        level=LATEST_LEVEL,
         cluster_id=cluster_id,
         broker_id=broker_id,
         stopped=stopped,

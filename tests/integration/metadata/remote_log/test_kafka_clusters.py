@@ -17,6 +17,7 @@ from aquifer_core.bounds.services import REPLICA_WATCHES
 from aquifer_core.errors import InvalidRequestError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.remote_log import origins
+from aquifer_core.upgrade.level import LATEST_LEVEL
 from aquifer_metadata.adapters.postgres.remote_log import kafka_clusters
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.server import stream_limits
@@ -45,7 +46,7 @@ async def report(stub, cluster, broker, topic_id=ORDERS, *, stopped=False, failu
         [pb.ReportedTopic(topic_id=topic_id, name="orders", replicas=[replica])] if topic_id else []
     )
     sent = pb.KafkaBrokerReport(
-        cluster_id=cluster, broker_id=broker, stopped=stopped, topics=topics
+        level=LATEST_LEVEL, cluster_id=cluster, broker_id=broker, stopped=stopped, topics=topics
     )
     await call_unary(
         stub.ReportKafkaBroker, pb.ReportKafkaBrokerRequest(report=sent), deadline_s=60
@@ -207,7 +208,10 @@ async def watch_findings(admin):
 async def test_a_watch_that_keeps_failing_is_an_error(stub, admin):
     for failing_ms, severities in ((2_000, []), (11_000, ["error"])):
         sent = pb.KafkaBrokerReport(
-            cluster_id="a", watch_error="PERMISSION_DENIED", watch_failing_ms=failing_ms
+            level=LATEST_LEVEL,
+            cluster_id="a",
+            watch_error="PERMISSION_DENIED",
+            watch_failing_ms=failing_ms,
         )
         await stub.ReportKafkaBroker(pb.ReportKafkaBrokerRequest(report=sent))
         found = await watch_findings(admin)
@@ -215,9 +219,7 @@ async def test_a_watch_that_keeps_failing_is_an_error(stub, admin):
     assert "PERMISSION_DENIED" in found[0]["cause"]
 
 
-async def test_a_refused_watch_of_one_partition_is_an_error(
-    metadata_channel, admin, monkeypatch
-):
+async def test_a_refused_watch_of_one_partition_is_an_error(metadata_channel, admin, monkeypatch):
     method = "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition"
     monkeypatch.setitem(stream_limits._OPEN_STREAMS, method, replace(REPLICA_WATCHES, most=0))
     monkeypatch.setattr(stream_limits, "_REFUSAL_KEPT_S", 600)
@@ -237,7 +239,7 @@ async def test_a_report_costs_what_has_changed_since_the_stored_one(stub, metada
         led = pb.ReportedLog(log_start_offset=log_start)
         replicas = [pb.ReportedReplica(partition=number, led=led) for number in range(2)]
         topic = pb.ReportedTopic(topic_id=ORDERS, name="orders", replicas=replicas)
-        sent = pb.KafkaBrokerReport(cluster_id="a", broker_id=1, topics=[topic])
+        sent = pb.KafkaBrokerReport(level=LATEST_LEVEL, cluster_id="a", broker_id=1, topics=[topic])
         request = pb.ReportKafkaBrokerRequest(report=sent, **relative)
         return (await stub.ReportKafkaBroker(request)).revision
 

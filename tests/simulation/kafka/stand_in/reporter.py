@@ -5,6 +5,7 @@ import time
 from contextlib import suppress
 
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
+from aquifer_core.upgrade.level import LATEST_LEVEL
 
 from simulation.kafka.stand_in.calls import FAILURES
 from simulation.kafka.stand_in.log import now_ms
@@ -113,6 +114,7 @@ class Reporter:
         """Returns the report, and the places in it of the leaders that have changed."""
         broker, indexes, changed = self._broker, {}, []
         report = pb.KafkaBrokerReport(
+            level=LATEST_LEVEL,
             cluster_id=self._calls.cluster_id,
             broker_id=broker.id,
             reads_only_own_segments=True,
