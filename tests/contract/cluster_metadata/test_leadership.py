@@ -136,18 +136,6 @@ async def test_a_topic_that_allows_unclean_elections_holds_one_after_the_reports
     assert (await report(metadata, 2, log_end=LogEnd(leader_epoch=0, offset=5))).leader == 2
 
 
-async def test_an_unclean_leader_of_a_diskless_topic_must_be_able_to_recover(metadata):
-    await lose_the_isr(
-        metadata,
-        {"diskless.enable": "true", "diskless.mode": "leader"},
-    )
-    [result] = await metadata.elect_leaders([("t", 0)], unclean=True)
-    assert (result.error.reason, result.partition.leader) == (ErrorReason.NOT_LEADER, NO_LEADER)
-    await register(metadata, 2)
-    [result] = await metadata.elect_leaders([("t", 0)], unclean=True)
-    assert result.partition.leader == 2
-
-
 async def test_an_offline_replica_leaves_the_isr_unless_the_report_is_stale(metadata):
     epochs = await register(metadata, 1, 2)
     topic = await create(metadata, (1, 2))

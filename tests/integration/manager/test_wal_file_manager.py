@@ -14,7 +14,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_client.wal import GrpcWalStore
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalReport, WalSection
-from aquifer_core.errors import NotLeaderError, UnavailableError
+from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_manager.app.manager import Manager
@@ -270,13 +270,6 @@ async def test_w2_an_election_carries_the_floor_even_after_a_rollback(world, clu
     assert view.wal_floor == floors[0]
 
 
-async def test_w2_a_diskless_topic_refuses_an_unclean_election(world, cluster_stub):
-    await world.sql("UPDATE topic_partition SET replicas = '{2,1}', isr = '{2}', leader = -1")
-    request = pb.ElectLeadersRequest(partitions=[{"topic": "orders", "partition": 0}], unclean=True)
-    with pytest.raises(NotLeaderError, match="diskless"):
-        await cluster_stub.ElectLeaders(request)
-
-
 def _ignore_leader_epoch(report, *, floor, **_):
     return min(floor, report.floor)
 
@@ -288,11 +281,6 @@ def _ignore_leader_epoch(report, *, floor, **_):
             test_w2_an_election_carries_the_floor_even_after_a_rollback,
             "cluster.watch.replace",
             lambda update, **values: replace(update, **values) if update.is_snapshot else update,
-        ),
-        (
-            test_w2_a_diskless_topic_refuses_an_unclean_election,
-            "cluster.rows.may_have_placeholders",
-            lambda _: False,
         ),
         (
             test_w5_a_deposed_leader_releases_nothing,
@@ -307,7 +295,7 @@ def _ignore_leader_epoch(report, *, floor, **_):
             lambda _, floor, **__: floor,
         ),
     ],
-    ids=["W2-watch", "W2-unclean", "W5-leader-epoch", "W5-floor"],
+    ids=["W2-watch", "W5-leader-epoch", "W5-floor"],
 )
 async def test_switching_a_rule_off_fails_its_test(
     world, cluster_stub, monkeypatch, *, test, target, mutant

@@ -200,12 +200,14 @@ def test_without_the_job_metadata_migrates_at_startup():
 def test_settings_arrive_unchanged_and_override_the_defaults(tmp_path, value, text):
     variable = "AQUIFER_STORAGE_LOG__FORMAT"
     manifests = render(
-        storage={"env": {variable: value}}, broker=BROKERS | {"config": {"log.dirs": value}}
+        storage={"env": {variable: value}},
+        broker=BROKERS | {"config": {"log.dirs": "/logs", "any.key": value}},
     )
     assert variables(first_pod(manifests, "storage"))[variable] == text
     file = tmp_path / "server.properties"
     file.write_text(manifests["ConfigMap", "aquifer-broker"]["data"][file.name], "utf-8")
-    assert load_properties(file)["log.dirs"] == text
+    properties = load_properties(file)
+    assert (properties["log.dirs"], properties["any.key"]) == ("/logs", text)
 
 
 def test_a_role_needs_no_keys():

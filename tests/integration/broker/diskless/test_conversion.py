@@ -576,5 +576,5 @@ async def test_what_cannot_be_converted_is_refused_with_the_reason(cluster, comm
     await cluster.sql(
         "UPDATE broker SET features = array_remove(features, 'topic-conversion') WHERE broker_id = 2 RETURNING 1"
     )
-    assert "brokers [2] cannot convert topics; upgrade" in await refusal()
+    assert "brokers [2] cannot convert topics; set" in await refusal()
     assert await cluster.stored_configs("t") == {}

@@ -103,7 +103,6 @@ class StoredPartition(NamedTuple):
     topic: str
     state: topology.PartitionInfo
     unclean: bool
-    diskless: bool
     coordinated: bool = False
     leader_based: bool = False
     is_hidden: bool = False
@@ -391,7 +390,6 @@ async def load_partitions(
         topic_id: uuid.UUID, name: str, is_hidden: bool, state: topology.PartitionInfo
     ) -> StoredPartition:
         configs = topics[topic_id]
-        is_diskless = may_have_placeholders(configs)
         return StoredPartition(
             (topic_id, state.partition),
             name,
@@ -399,8 +397,7 @@ async def load_partitions(
             is_true(configs, UNCLEAN_ELECTION)
             and registered.issuperset(state.replicas)
             # No client waits for a hidden partition, so no record is given up for it.
-            and not (is_diskless or is_hidden),
-            is_diskless,
+            and not (may_have_placeholders(configs) or is_hidden),
             has_homes(configs),
             diskless_mode(configs) == "leader",
             is_hidden,

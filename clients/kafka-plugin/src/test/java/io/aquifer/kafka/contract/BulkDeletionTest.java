@@ -55,7 +55,6 @@ class BulkDeletionTest {
     private final AtomicInteger bulkCalls = new AtomicInteger();
     private final GrpcRemoteStorageManager storage = new GrpcRemoteStorageManager();
     private final GrpcRemoteLogMetadataManager metadata = new GrpcRemoteLogMetadataManager();
-    private volatile boolean isOldService;
     private volatile boolean losesEveryOtherResponse;
     private ManagedChannel channel;
     private RemoteLogMetadataServiceBlockingStub service;
@@ -78,10 +77,6 @@ class BulkDeletionTest {
 
         @Override
         public void recordSegmentDeletions(RecordSegmentDeletionsRequest request, StreamObserver<RecordSegmentDeletionsResponse> observer) {
-            if (isOldService) {
-                super.recordSegmentDeletions(request, observer);
-                return;
-            }
             RecordSegmentDeletionsResponse response = service.recordSegmentDeletions(request);
             if (bulkCalls.incrementAndGet() % 2 == 1 && losesEveryOtherResponse) {
                 observer.onError(Status.INTERNAL.asRuntimeException());
@@ -117,13 +112,6 @@ class BulkDeletionTest {
         deleteTopic();
         assertEquals(2, bulkCalls.get());
         assertEquals(0, singleCalls.get());
-    }
-
-    @Test
-    void aServiceOfAnEarlierReleaseGetsSingleUpdates() throws Exception {
-        isOldService = true;
-        deleteTopic();
-        assertEquals(2 * SEGMENTS, singleCalls.get());
     }
 
     @Test

@@ -100,7 +100,10 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
 
                     @Override
                     public void transportTerminated(Attributes attributes) {
-                        connections.decrementAndGet();
+                        // A connection that ends during its handshake has no attributes, and was never counted.
+                        if (attributes != null) {
+                            connections.decrementAndGet();
+                        }
                     }
                 });
         server = with.apply(builder).build().start();
