@@ -97,7 +97,7 @@ IS_COORDINATED: Final = (
 
 
 class StoredPartition(NamedTuple):
-    """A partition, its topic's name, and whether the topic allows unclean elections or may refer to WAL files."""
+    """A partition, its topic's name, and whether the topic allows unclean elections."""
 
     key: PartitionKey
     topic: str
