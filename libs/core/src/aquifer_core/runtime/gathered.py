@@ -105,7 +105,7 @@ class RequestBatcher(Generic[Q, A]):
             try:
                 return await self._send(question, group)
             finally:
-                # A cancellation puts the rest of the batch back, possibly when nobody leads.
+                # A cancellation puts the rest of the batch back, and all leaders may have left by then.
                 if not self._leaders:
                     self._leaders += 1
                     self._hand_over()
