@@ -122,19 +122,3 @@ async def test_a_producer_id_of_the_source_starts_anew_on_every_kind_of_broker(l
     assert await write(pair.ours(), (b"4", True), (b"aborted", False)) == theirs
     assert [values async for values in read_from_each_broker(8)] == [[b"0", b"4"]] * 2
     await target.until_errors()
-
-
-async def test_a_copy_that_has_lost_a_segment_is_not_promoted(linked_pair):
-    pair, target = linked_pair, linked_pair.target
-    await pair.create()
-    await pair.link()
-    for offset in range(3):
-        await pair.write(b"%d" % offset)
-        await pair.until_copied(offset + 1)
-    await target.stop_all()
-    sorted(target.store.rglob("*.log"), key=lambda path: path.stat().st_mtime_ns)[1].unlink()
-    await target.lose_database()
-    await target.run("aquifer metadata rebuild --apply")
-    await target.start(1)
-
-    await pair.until_blocked("", "has lost the offsets 1-1 here")

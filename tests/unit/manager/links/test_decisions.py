@@ -1,6 +1,7 @@
 """A link's decisions about history, gaps, tombstones, configs and how far a copy is behind."""
 
 import pytest
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.links import Check
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.formats.batches.control_records import (
@@ -13,7 +14,7 @@ from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_manager.domain.links import checklist, tombstones
 from aquifer_manager.domain.links.completeness import Completeness
 from aquifer_manager.domain.links.configs import LinkedConfigs, SourceConfig
-from aquifer_manager.domain.links.history import lost_offset, may_be_emptied
+from aquifer_manager.domain.links.history import has_lost_end, lost_offset, may_be_emptied
 
 LONG_MAX = str(2**63 - 1)
 
@@ -164,3 +165,21 @@ def test_records_left_behind_are_named_by_partition():
     found = checklist.left_behind("t", [10, 10], [range(5), range(15), range(2)])
 
     assert found == (7, "offsets 0-1 of t-2, 10-14 of t-1")
+
+
+@pytest.mark.parametrize("accepted", [False, True])
+@pytest.mark.parametrize(("source_start", "lost"), [(0, "3-5"), (5, "5-5"), (6, None)])
+def test_a_gap_counts_for_as_long_as_the_source_has_its_offsets(accepted, source_start, lost):
+    copy = SourceRange(0, 9, gaps=(Gap(0, 3, 6, accepted),))
+
+    item = checklist.lost_here("t", 0, copy, source_start)
+
+    text = f"partition 0 has lost the offsets {lost} here, which the source still has"
+    assert (item and (item.kind, item.text)) == (lost and (Check.RECORDS, text))
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "is_lost"), [(0, 6, True), (5, 6, True), (0, 7, False), (6, 6, False)]
+)
+def test_a_copy_has_lost_its_end_if_a_gap_has_its_last_offset(start, end, is_lost):
+    assert has_lost_end(SourceRange(start, end, gaps=(Gap(0, 3, 6),))) is is_lost

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from aquifer_core.cluster_metadata.gaps import Gap, without
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.cluster_metadata.wal import WalFileId
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, PreconditionError
 from aquifer_core.health.audit import LOSSES, MOVED_BOUNDS
@@ -112,16 +113,18 @@ class TopicLosses:
         """Accepts the losses that the audit and `damaged_files` have found.
 
         Args:
-            removed: The offsets of the segments that the scrub has given up. The audit misses those of a topic in the trash.
+            removed: The offsets of the segments that the scrub has given up. The audit misses those of a topic in the trash,
+                and the first ones of a linked topic, whose log seems to start with its next segment.
         """
         audit = await read_audit_of(self._session, self._topic)
-        unaudited = await self._in_no_segment(removed) if audit.misses_segments else []
+        misses_removed = audit.misses_segments or is_being_copied(self._topic.configs)
+        unaudited = await self._in_no_segment(removed) if misses_removed else []
         has_moved = any(finding.code in MOVED_BOUNDS for finding in audit.findings)
         moved = list(self._partitions) if has_moved else []
         found = (*audit.gaps, *self._in_files, *unaudited)
         gaps = [gap for gap in found if gap.partition in self._partitions]
         await self._session.metadata.accept_gaps(str(self._topic.topic_id), gaps, moved)
-        self.accepted = sorted([*self.accepted, *gaps])
+        self.accepted = sorted({*self.accepted, *gaps})
 
     async def audit(self) -> list[Finding]:
         """Returns the audit's findings about missing offsets, and about checks that it could not make."""

@@ -6,9 +6,11 @@ from dataclasses import replace
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer_core.cluster_metadata.gaps import Gap, offsets_text
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.topic import is_coordinated, may_have_placeholders
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.text.escaping import shell_arguments
 from aquifer_rpc.convert import tip_to_pb
 from aquifer_rpc.convert.health import gap_to_pb
 
@@ -72,9 +74,16 @@ async def scrub_topic(
         clients = Clients.of(session)
         stored = clients.mirror_of(snapshot.cluster_id or "")
         mirror = await scrub_mirror(clients.journal, stored, shallow=options.shallow)
-    return replace(
+    scrubbed = replace(
         scrubbed, wal=wal, mirror=mirror, audit=await losses.audit(), accepted=losses.accepted
     )
+    if is_being_copied(topic.configs) and (scrubbed.has_loss_to_accept or scrubbed.accepted):
+        notice = (
+            f"{name} is a link's copy, so its source may still have the lost records. If `aquifer link status` shows that"
+            f" the source is whole, run `aquifer topics delete {shell_arguments(name)}`, and the link copies the topic again."
+        )
+        return replace(scrubbed, notices=[notice])
+    return scrubbed
 
 
 def _require_own_name(snapshot: Snapshot, name: str, topic_id: str | None) -> None:

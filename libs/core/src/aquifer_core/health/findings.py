@@ -88,7 +88,7 @@ class FindingCode(StrEnum):
     SOURCE_UNAVAILABLE = "source_unavailable", "error", "A read replica cannot follow or read its source, or its brokers have stopped reporting."
     REPLICA_EMPTY = "replica_empty", "warning", "No tiered topic of a read replica's source matches its pattern."
     LINK_DOWN = "link_down", "error", "No manager runs a link, or it cannot follow its source. A warning once all its topics are promoted."
-    LINK_BLOCKED = "link_blocked", "error", "A link cannot copy a topic, group offsets or ACLs, for example because its user lacks a right, or the source has lost records."
+    LINK_BLOCKED = "link_blocked", "error", "A link cannot copy a topic, group offsets or ACLs, for example because its user lacks a right, or because one side has lost records that the other has."
     LINK_EMPTY = "link_empty", "warning", "No topic or no group that a link's user may describe matches its pattern."
     LINK_BEHIND = "link_behind", "warning", "A linked topic is over five minutes behind its source."
     LINK_TOO_LATE = "link_too_late", "warning", "Records have expired at a link's source in the last day before they were copied."

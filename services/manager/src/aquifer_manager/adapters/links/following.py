@@ -61,7 +61,7 @@ class Topics:
         self._followed: dict[str, pb.FollowedTopic] = {}
         self._refused: dict[str, Failure] = {}
         self._recopies: dict[str, tuple[int, float]] = {}
-        self._cursor_is_behind = self._may_retry = False
+        self._may_retry = False
         self._listing_due_s = -math.inf
         self._listed_for = context.patterns
 
@@ -109,25 +109,18 @@ class Topics:
         """Reads the bounds of the copies that are new, or that something else has changed, such as a rebuild."""
         if not self.copying:
             return
-        ranges, was_behind = self._context.ranges, self._cursor_is_behind
-        self._cursor_is_behind = True
+        ranges = self._context.ranges
         changed = await ranges.changed()
-        keys = None if changed is None or was_behind else set(changed)
-        copies = [
-            copy
-            for topic in self.copying.values()
-            for copy in topic.partitions
-            if not copy.is_busy
-            and (
-                copy.extent is None
-                or keys is None
-                or (copy.where.topic_id, copy.where.partition) in keys
-            )
-        ]
+        keys = None if changed is None else set(changed)
+        partitions = [copy for topic in self.copying.values() for copy in topic.partitions]
+        for copy in partitions:
+            copy.is_stale |= keys is None or (copy.where.topic_id, copy.where.partition) in keys
+        # A running step may have read the bounds before the change, so its partition stays stale.
+        copies = [copy for copy in partitions if copy.is_stale and not copy.is_busy]
         extents = await ranges.of([copy.where for copy in copies])
         for copy in copies:
             copy.adopt(extents[copy.where])
-        self._cursor_is_behind = False
+            copy.is_stale = False
 
     async def look(
         self,

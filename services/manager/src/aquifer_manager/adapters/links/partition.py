@@ -3,6 +3,7 @@
 import asyncio
 import math
 from contextlib import suppress
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
@@ -31,7 +32,7 @@ from aquifer_manager.adapters.links.source import Source, SourceLog
 from aquifer_manager.domain.links.checklist import conflict_remedy
 from aquifer_manager.domain.links.completeness import Completeness
 from aquifer_manager.domain.links.configs import LinkedConfigs
-from aquifer_manager.domain.links.history import is_comparable, lost_offset
+from aquifer_manager.domain.links.history import has_lost_end, is_comparable, lost_offset
 from aquifer_manager.domain.links.next_segment import (
     CopyEnd,
     DivergedError,
@@ -63,6 +64,7 @@ class PartitionCopy:
         seen: The source's log; None until it is read.
         steps: The number of tasks that take its steps, or wait to.
         written_offset: The last offset of a producer's batch that this manager has copied; -1 if there is none.
+        is_stale: The database may have other bounds or gaps than `extent`.
         is_held: A promotion wants no further segment.
         is_doubtful: The source may have removed a tombstone before it was copied.
         is_outdated: A second reading has shown that it did.
@@ -82,6 +84,7 @@ class PartitionCopy:
         self.listing: Final = Failure()
         self.copying: Final = Failure()
         self.steps, self.written_offset = 0, -1
+        self.is_stale = True
         self.is_held = self.is_doubtful = self.is_outdated = False
         self._context = context
         self._end: CopyEnd | None = None
@@ -215,37 +218,44 @@ class PartitionCopy:
         self._note_progress()
         return has_more
 
-    async def reload(self) -> SourceRange:
+    async def reload(self) -> None:
         """Reads the copy's bounds, and the transactions that are open at its end."""
         self.adopt(extent := await self._context.extents.answer(self.where))
-        if self._end is None or self._end.offset != extent.end_offset:
-            self._end = None
-            self._end = await self._stored_end(extent)
-        return extent
+        await self._known_end(extent)
 
     async def cut_off(self) -> tuple[int, int]:
         """Prepares a forced promotion. Returns the end of the copied offsets, and how many transactions it has aborted there.
 
         Uploads beyond that end are deleted, because a rebuild would prefer them to the records that get their offsets.
         """
-        parts, extent = self._context.parts, await self.reload()
+        parts, extents = self._context.parts, self._context.extents
+        extent, beyond, last = await extents.answer(self.where), [], None
         async with closing(parts.metadata.list_remote_log_segments(self.where)) as listing:
-            beyond = [
-                segment
-                async for segment in listing
-                if segment.end_offset >= extent.end_offset
-                and segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-            ]
+            async for segment in listing:
+                if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
+                    last = segment if last is None or segment.end_offset > last.end_offset else last
+                elif segment.end_offset >= extent.end_offset:
+                    beyond.append(segment)
         for segment in beyond:
             await parts.deletion.roll_back(segment)
         # One of them may have been finished instead.
-        extent, end = await self.reload(), self._end
-        assert end is not None
-        if end.transactions:
+        self.adopt(extent := await extents.answer(self.where))
+        is_end_lost = has_lost_end(extent)
+        if not is_end_lost:
+            end = await self._known_end(extent)
+        elif last is None or last.end_offset < extent.start_offset:
+            end = CopyEnd(offset=extent.end_offset)
+        else:
+            # The outcomes of the transactions that were open before the gap are lost with it.
+            end = replace(await self._end_of(last), offset=extent.end_offset)
+        if end.transactions or is_end_lost:
             with parts.scratch() as file:
-                markers = NextSegment(extent.start_offset, end, extent.last_epoch, file)
-                markers.abort_transactions(extent.leader_epoch, parts.clock.now_ms())
-                await self._store(markers, extent)
+                closure = NextSegment(extent.start_offset, end, extent.last_epoch, file)
+                closure.abort_transactions(extent.leader_epoch, parts.clock.now_ms())
+                if not closure.size_bytes:
+                    # The promoted log continues after its last segment, and must not use the lost offsets again.
+                    closure.fill(extent.end_offset + 1, extent.leader_epoch)
+                await self._store(closure, extent)
         return extent.end_offset, len(end.transactions)
 
     def _is_unchecked(self, seen: SourceLog, extent: SourceRange) -> bool:
@@ -297,11 +307,9 @@ class PartitionCopy:
         context = self._context
         if extent.start_offset == extent.end_offset:
             self._safe_ms, self.is_doubtful = context.clock.now_ms(), False
-        if self._end is None or self._end.offset != extent.end_offset:
-            self._end = None
-            self._end = await self._stored_end(extent)
+        end = await self._known_end(extent)
         with context.parts.scratch() as file:
-            segment = NextSegment(extent.start_offset, self._end, extent.last_epoch, file)
+            segment = NextSegment(extent.start_offset, end, extent.last_epoch, file)
             is_compacted = await self._read(source, reader, seen, segment)
             self.is_doubtful |= is_compacted and self._is_too_late(configs)
             if not segment.size_bytes:
@@ -396,15 +404,23 @@ class PartitionCopy:
             raise UnavailableError(f"no segment of the copy ends at offset {end - 1}; {remedy}")
         return last
 
-    async def _stored_end(self, extent: SourceRange) -> CopyEnd:
-        parts, end = self._context.parts, extent.end_offset
-        if extent.start_offset == end:
-            return CopyEnd(offset=end)
-        last = await self._last_segment(extent)
-        epochs = await parts.storage.fetch_index(last, IndexType.LEADER_EPOCH)
-        snapshot = await parts.storage.fetch_index(last, IndexType.PRODUCER_SNAPSHOT)
+    async def _known_end(self, extent: SourceRange) -> CopyEnd:
+        """Returns the state at the copy's end. It is read from the last segment unless this manager has written that."""
+        if self._end is None or self._end.offset != extent.end_offset:
+            self._end = None
+            self._end = (
+                CopyEnd(offset=extent.end_offset)
+                if extent.start_offset == extent.end_offset
+                else await self._end_of(await self._last_segment(extent))
+            )
+        return self._end
+
+    async def _end_of(self, segment: RemoteLogSegmentMetadata) -> CopyEnd:
+        storage = self._context.parts.storage
+        epochs = await storage.fetch_index(segment, IndexType.LEADER_EPOCH)
+        snapshot = await storage.fetch_index(segment, IndexType.PRODUCER_SNAPSHOT)
         return CopyEnd(
-            offset=end,
+            offset=segment.end_offset + 1,
             lineage=LeaderEpochCache(parse_leader_epochs(epochs)),
             transactions={entry.producer_id: entry for entry in decode_snapshot(snapshot)},
         )

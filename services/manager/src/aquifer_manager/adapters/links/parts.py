@@ -64,6 +64,7 @@ class LinkContext:
         finishes: Finishes uploaded segments, likewise.
         uploads: Limits the uploads that run at once.
         overridden: The keys among `FOREIGN_DEFAULTS` that this manager or a broker sets.
+        reaches_source: The last look at the source has succeeded.
         enforces_acls: This cluster denies what no ACL allows.
         guards_protected, withholding_brokers: As in `SyncLinkResponse`.
         delay_ms: The time between two segments of a partition that has caught up.
@@ -90,7 +91,7 @@ class LinkContext:
         self.link, self.patterns = pb.Link(), LinkPatterns("")
         own = {REMOTE_MINUTES: parts.retention.minutes, REMOTE_BYTES: parts.retention.size_bytes}
         self.overridden: Final = {key for key, value in own.items() if value is not None}
-        self.enforces_acls = self.guards_protected = False
+        self.reaches_source = self.enforces_acls = self.guards_protected = False
         self.withholding_brokers: Sequence[int] = ()
         self.delay_ms = 0
         self.broker_bytes = self.bucket_bytes = 0

@@ -122,7 +122,7 @@ class Promotion:
         return items
 
     def _lacking(self, chosen: Sequence[TopicCopy], at_ms: int) -> Iterator[Item]:
-        """The items for the decided records that the source had at the first look, and that have not arrived."""
+        """The items for the decided records that the source had at the first look, and that the copy lacks."""
         for copy in chosen:
             count = 0
             for one in copy.partitions:
@@ -134,6 +134,8 @@ class Promotion:
                 yield Item.of_failure(cause, Check.RECORDS).about(copy.name)
             elif not all(one.extent and one in self._first_ends for one in copy.partitions):
                 yield passing("it has not been read at the source yet").about(copy.name)
+            elif item := copy.later_start():
+                yield item.about(copy.name)
             elif count:
                 yield passing(f"{count:,} offsets have not arrived").about(copy.name)
 

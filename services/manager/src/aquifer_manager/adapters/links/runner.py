@@ -122,6 +122,7 @@ class LinkRunner:
         if is_due or promotion:
             await topics.refresh_copies()
             self._source_problem = await _failure(self._look(promotion, is_due=is_due))
+            self._context.reaches_source = not self._source_problem
         blockers = [own_problem or "the promotion is stored in the bucket"] if topics.sealed else []
         if promotion:
             items = await self._advance(promotion, at_ms)

@@ -1,10 +1,11 @@
 """The state of one topic that a link copies."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.links import Check
+from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.text.escaping import shortened
@@ -16,7 +17,8 @@ from aquifer_manager.adapters.links.source import SourceLog, SourcePartition, So
 from aquifer_manager.domain.links.checklist import (
     Item,
     conflict_remedy,
-    lacking_start,
+    later_start,
+    lost_here,
     open_transaction,
     passing,
 )
@@ -133,14 +135,20 @@ class TopicCopy:
         return self._ends[number] if number < len(self._ends) else -1
 
     def problem(self) -> str:
-        """Why copying has stopped, or an empty text."""
+        """Why the copy will not get all of the source's records, or an empty text."""
         now_s = self._context.clock.monotonic_s()
         if cause := self._conflict or self.following.lasting(now_s):
             return cause
+        if lost := self._first(lost_here):
+            return str(lost)
         for partition in self.partitions:
             if cause := partition.copying.lasting(now_s) or partition.listing.lasting(now_s):
                 return f"partition {partition.where.partition}: {cause}"
         return ""
+
+    def later_start(self) -> Item | None:
+        """The item for a partition that lacks the first records of its source."""
+        return self._first(later_start)
 
     def items(self) -> list[Item]:
         """What keeps the topic's records and transactions from a promotion, without its name."""
@@ -180,6 +188,18 @@ class TopicCopy:
             progress.blocker = shortened(next(map(str, self.items()), ""), _MAX_TEXT)
         return progress
 
+    def _first(self, check: Callable[[str, int, SourceRange, int], Item | None]) -> Item | None:
+        """Compares each partition with the start of its source, and returns the first item.
+
+        Their remedy deletes the copy, so what a source had before it fell silent does not count.
+        """
+        found = (
+            check(self.name, one.where.partition, one.extent, one.seen.start)
+            for one in self.partitions
+            if one.extent and one.seen and self._context.reaches_source and not one.listing.cause
+        )
+        return next(filter(None, found), None)
+
     def _unready(self) -> Item | None:
         if self.source is None or self.configs is None or not self.is_recorded:
             return passing("the link has not read the source yet")
@@ -199,10 +219,8 @@ class TopicCopy:
             if (cause := partition.listing.cause or partition.copying.cause) or seen is None:
                 text = f"partition {number}: {cause or 'it has not been read at the source yet'}"
                 return Item.of_failure(text, Check.RECORDS) if cause else passing(text)
-            if partition.extent and (
-                item := lacking_start(self.name, number, partition.extent, seen.start)
-            ):
-                return item
+        if item := self.later_start():
+            return item
         if self.seen_ms - self.written_ms < QUIET_MS:
             text = f"the source was written to in the last {QUIET_MS // 1000} s"
             return Item(Check.RECORDS, text, "stop its producers")

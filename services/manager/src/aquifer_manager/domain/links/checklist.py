@@ -46,16 +46,24 @@ def conflict_remedy(topic: str) -> str:
     return f"to copy it again, run `aquifer topics delete {shell_arguments(topic)}`; to keep the copy, promote it with --force"
 
 
-def lacking_start(topic: str, number: int, copy: SourceRange, source_start: int) -> Item | None:
-    """The item for a copy that lacks offsets before its end, although the source has them."""
-    lost = (gap for gap in copy.gaps if not gap.accepted and gap.end_offset > source_start)
-    if copy.start_offset > source_start:
-        text = f"starts at offset {copy.start_offset} here, and at {source_start} at the source"
-    elif gap := next(lost, None):
-        text = f"has lost the offsets {offsets_text(gap.offsets)} here, which the source still has"
-    else:
+def later_start(topic: str, number: int, copy: SourceRange, source_start: int) -> Item | None:
+    """The item for a copy that starts after its source."""
+    if copy.start_offset <= source_start:
         return None
+    text = f"starts at offset {copy.start_offset} here, and at {source_start} at the source"
     return Item(Check.RECORDS, f"partition {number} {text}", conflict_remedy(topic))
+
+
+def lost_here(topic: str, number: int, copy: SourceRange, source_start: int) -> Item | None:
+    """The item for a copy that has lost offsets which the source still has.
+
+    An accepted gap counts too. Accepting it lets consumers go on, and does not give up the source's records.
+    """
+    for gap in copy.gaps:
+        if lost := range(max(gap.start_offset, source_start), gap.end_offset):
+            text = f"has lost the offsets {offsets_text(lost)} here, which the source still has"
+            return Item(Check.RECORDS, f"partition {number} {text}", conflict_remedy(topic))
+    return None
 
 
 def open_transaction(number: int, offset: int) -> Item:

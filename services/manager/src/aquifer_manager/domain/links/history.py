@@ -10,6 +10,12 @@ def is_comparable(copy: SourceRange, source_start: int) -> bool:
     return max(copy.start_offset, source_start) < copy.end_offset
 
 
+def has_lost_end(copy: SourceRange) -> bool:
+    """Whether the copy's last offset lies in a recorded gap."""
+    last = copy.end_offset - 1
+    return last >= copy.start_offset and any(last in gap.offsets for gap in copy.gaps)
+
+
 def lost_offset(
     copy: SourceRange,
     source: range,
