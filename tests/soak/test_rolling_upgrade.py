@@ -17,6 +17,7 @@ from pathlib import Path
 import psutil
 import pytest
 from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_core.errors import AquiferError
 from aquifer_core.upgrade import previous_release
 from aquifer_core.upgrade.level import LATEST_LEVEL
 from aquifer_rpc.channel import connect
@@ -28,12 +29,13 @@ from aquifer_standalone.supervisor import Supervisor
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.apache_kafka.cluster import KafkaSuite, KafkaTopic, in_a_loop, kafka_stack_settings
-from fixtures.clients.kafka_traffic import assert_same, consume
+from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
 from fixtures.clients.steady_traffic import SteadyTraffic
 from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.deployment.main_job import aquifer_command, succeed
 from fixtures.deployment.members import ROOT
 from fixtures.deployment.previous_release import PREVIOUS_COMMIT
+from fixtures.manager.segments import Segment, batch
 from fixtures.polling import eventually
 from fixtures.stack.suite import RunningSuite, assert_nothing_unforeseen, quick_settings
 from fixtures.stack.tiered_topic import TieredTopic
@@ -62,9 +64,9 @@ pytestmark = pytest.mark.timeout(3600)
 class UpgradingSuite(RunningSuite):
     """Starts on the released code. Storage and metadata have two replicas, so both versions serve at once."""
 
-    def __init__(self, settings, released):
+    def __init__(self, settings, released, *, is_upgraded=False):
         super().__init__(settings, traced=False)
-        self._released = released
+        self._released, self._is_upgraded = released, is_upgraded
         self._current = {}
 
     async def migrate(self):
@@ -108,11 +110,18 @@ class UpgradingSuite(RunningSuite):
         await eventually(is_healthy, 120, 2)
         assert not [each.name for each in self.stack.supervisor.status() if each.restarts]
 
+    async def check_outdated(self):
+        findings = (await self.status())["findings"]
+        assert "process_outdated" in {finding["code"] for finding in findings}
+
+    def downgraded_log(self, name):
+        return self._settings.data_dir / f"{name}-downgraded.log"
+
     @asynccontextmanager
     async def downgraded(self, name):
         """Runs the previous release in place of a process, without waiting for it to be ready, and yields that process."""
         spec = self._as_released(self._current[name])
-        log = self._settings.data_dir / f"{name}-downgraded.log"
+        log = self.downgraded_log(name)
         async with self.stopped(name):
             with log.open("wb") as output:
                 process = await asyncio.create_subprocess_exec(
@@ -135,7 +144,7 @@ class UpgradingSuite(RunningSuite):
             self._current[process.name] = stack.supervisor.child(process.name).spec
         self._add_replica("metadata")
         self._add_replica("storage")
-        ours = (*SERVICES, *stack.coordinators, *BROKER_NAMES)
+        ours = () if self._is_upgraded else (*SERVICES, *stack.coordinators, *BROKER_NAMES)
         specs = [self._as_released(s) if s.name in ours else s for s in self._current.values()]
         stack.supervisor = Supervisor(specs, data_dir=self._settings.data_dir)
         async with stack:
@@ -215,6 +224,12 @@ def node_settings(data_dir, **more):
 @pytest.fixture
 def with_disks(tmp_path, released):
     yield from running(UpgradingSuite(node_settings(tmp_path), released))
+
+
+@pytest.fixture
+def upgraded(tmp_path, released):
+    settings = quick_settings(tmp_path, manager={"AQUIFER_MANAGER_WAL_INTERVAL_MS": "500"})
+    yield from running(UpgradingSuite(settings, released, is_upgraded=True))
 
 
 @pytest.fixture
@@ -304,10 +319,54 @@ async def test_brokers_with_disks(with_disks):
     assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))
     async with cluster.downgraded("broker-3") as broker:
         assert await asyncio.wait_for(broker.wait(), DEADLINE_S) != 0
-    for name in ("storage-2", "manager"):
-        async with cluster.downgraded(name):
-            findings = (await cluster.status())["findings"]
-            assert "process_outdated" in {finding["code"] for finding in findings}
+    await cluster.check_healthy()
+
+
+async def test_an_outdated_storage_service_changes_nothing(upgraded):
+    cluster, topic = upgraded, TieredTopic(upgraded, "tiered", 1)
+    await topic.create(TOPIC_CONFIG)
+    await asyncio.to_thread(produce, cluster.bootstrap, topic.name, records_of(600))
+    await topic.until_cold()
+    stored, new = (await topic.segments())[0], Segment(tip=topic.tip(), batches=[batch(600)])
+
+    async with cluster.downgraded("storage"), cluster.storage_role() as storage:
+        await cluster.check_outdated()
+        before = await asyncio.to_thread(cluster.stack.object_sizes, topic.name)
+        with pytest.raises(AquiferError, match="supports only cluster level 1"):
+            await storage.copy_log_segment_data(new.metadata(), new.data())
+        with pytest.raises(AquiferError, match="supports only cluster level 1"):
+            await storage.delete_log_segment_data(stored)
+        assert before
+        assert await asyncio.to_thread(cluster.stack.object_sizes, topic.name) == before
+    await cluster.check_healthy()
+
+
+async def test_an_outdated_manager_releases_no_wal_file(upgraded):
+    cluster, topic = upgraded, TieredTopic(upgraded, "diskless", 1)
+    wal_keys = partial(asyncio.to_thread, cluster.stack.wal_keys)
+    write = partial(asyncio.to_thread, produce, cluster.bootstrap, topic.name)
+
+    def refused_reports():
+        return cluster.downgraded_log("manager").read_text().count("wal_reports_failed")
+
+    async def are_deleted():
+        return first_files.isdisjoint(await wal_keys())
+
+    await topic.create(TOPIC_CONFIG | {"diskless.enable": "true", "diskless.mode": "leader"})
+    acked = await write(records_of(40))
+    first_files = set(await wal_keys())
+    assert first_files
+
+    async with cluster.downgraded("manager"):
+        await cluster.check_outdated()
+        acked += await write(records_of(600, seed=1))
+        await topic.until_cold()
+        before = refused_reports()
+        await eventually(lambda: refused_reports() > before + 2, DEADLINE_S, 0.5)
+        assert first_files <= set(await wal_keys())
+
+    await eventually(are_deleted, DEADLINE_S, 0.5)
+    assert_same(await asyncio.to_thread(consume, cluster.bootstrap, topic.name, len(acked)), acked)
     await cluster.check_healthy()
 
 

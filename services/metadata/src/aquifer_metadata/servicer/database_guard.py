@@ -48,7 +48,7 @@ _UNGUARDED: Final = frozenset({"ReportProcess", "DescribeRoster", "ForgetReplica
 _TAKE_UP_WORK: Final = frozenset(
     {
         *("AllocateBrokerId", "ClaimBrokerId", "ClaimKafkaTopics", "ClaimShards", "ClaimLinks"),
-        # A storage service changes nothing without the first, and a manager deletes no WAL file and writes no manifest without these.
+        # A storage service changes nothing without the first, and a manager releases no WAL file and writes no manifest without these.
         *("DescribeOwner", "ApplyWalReport", "DescribeEpochUse", "ExportManifest"),
     }
 )
