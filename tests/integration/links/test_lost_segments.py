@@ -1,8 +1,13 @@
 """A copy that has lost a segment is not taken for complete while its source has those records."""
 
+import asyncio
+from contextlib import suppress
+
 import pytest
 from aquifer_admin.recovery.losses import TopicLosses
+from aquifer_core.errors import AquiferError
 from fixtures.clients.wire_transactions import WireProducer, read_committed
+from fixtures.polling import eventually
 from fixtures.stack.read_replica import EARLIEST
 from kio.schema.errors import ErrorCode
 
@@ -21,7 +26,11 @@ async def copy_in_three_segments(pair):
 
 
 def lose_segment(target, number):
-    sorted(target.store.rglob("*.log"), key=lambda path: path.stat().st_mtime_ns)[number].unlink()
+    """Returns its file and its bytes."""
+    file = sorted(target.store.rglob("*.log"), key=lambda path: path.stat().st_mtime_ns)[number]
+    data = file.read_bytes()
+    file.unlink()
+    return file, data
 
 
 async def lose_and_accept(target, number):
@@ -41,6 +50,64 @@ async def test_a_loss_that_a_rebuild_finds_holds_up_the_promotion(linked_pair):
     await pair.until_blocked("", "has lost the offsets 1-1 here")
 
 
+async def is_held_up(target, text):
+    for command in (
+        "catch-up old",
+        "promote old --dry-run",
+        "promote old --clients-stopped --wait 3s",
+    ):
+        assert text in " ".join((await target.json(f"aquifer link {command}", 1))["blockers"])
+    return True
+
+
+async def test_a_loss_that_a_consumer_meets_holds_up_the_promotion(linked_pair):
+    pair, target = linked_pair, linked_pair.target
+    await copy_in_three_segments(pair)
+    await target.stop_all()
+    lose_segment(target, 1)
+    await target.start(1)
+
+    async def is_reported():
+        with suppress(AssertionError, TimeoutError):
+            await asyncio.wait_for(pair.ours().values(range(1, 2)), 2)
+        return (await target.run("aquifer status")).code
+
+    await eventually(is_reported)
+    await target.until_errors("offsets_unreadable")
+
+    assert await is_held_up(target, "offset 1 of t-0 cannot be read")
+
+
+async def test_a_loss_that_a_scrub_cannot_heal_counts_until_the_object_returns(linked_pair):
+    pair, target = linked_pair, linked_pair.target
+    await copy_in_three_segments(pair)
+    file, data = lose_segment(target, 1)
+
+    await target.json("aquifer scrub t --heal", 1)
+    await target.until_errors("offsets_missing", "link_blocked")
+    assert await is_held_up(target, "has lost the offsets 1-1 here")
+
+    file.write_bytes(data)
+    await target.json("aquifer scrub t --heal")
+    await target.until_errors()
+    await target.json("aquifer link promote old --clients-stopped")
+    assert await read_committed(pair.bootstrap, "t") == VALUES
+
+
+async def test_a_link_is_kept_while_only_its_source_has_what_a_forced_promotion_lacks(linked_pair):
+    pair, target = linked_pair, linked_pair.target
+    await copy_in_three_segments(pair)
+    await lose_and_accept(target, 1)
+    await target.until_errors("link_blocked")
+
+    promoted = await target.json("aquifer link promote old --force --yes")
+
+    assert "topics delete" not in str(promoted)
+    with pytest.raises(AquiferError, match="t-0 has lost the offsets 1-1"):
+        await target.json("aquifer link delete old")
+    await target.json("aquifer link delete old --force")
+
+
 @each_segment
 async def test_an_accepted_loss_is_reported_until_the_topic_is_copied_again(linked_pair, lost):
     pair, target = linked_pair, linked_pair.target
@@ -50,12 +117,7 @@ async def test_an_accepted_loss_is_reported_until_the_topic_is_copied_again(link
 
     [finding] = await target.until_errors("link_blocked")
     assert text in finding["cause"]
-    for command in (
-        "catch-up old",
-        "promote old --dry-run",
-        "promote old --clients-stopped --wait 2s",
-    ):
-        assert text in " ".join((await target.json(f"aquifer link {command}", 1))["blockers"])
+    assert await is_held_up(target, text)
 
     await target.json("aquifer topics delete t --yes")
     await target.until_errors()
@@ -118,8 +180,9 @@ async def test_a_forced_promotion_keeps_the_rest_and_uses_no_offset_again(linked
     await target.stop_all()
     await target.start(1)
 
-    await target.json("aquifer link promote old --force --yes")
+    [row] = (await target.json("aquifer link promote old --force --yes"))["topics"]
 
+    assert f"offsets that the copy has lost: {lost}-{lost} of partition 0" in row["notes"]
     [offset] = await target.produce("t", [b"new"])
     assert offset >= len(VALUES)
     rest = [value for number, value in enumerate(VALUES) if number != lost]

@@ -109,6 +109,15 @@ class TopicLosses:
                 arrived = without(arrived, (offsets for ranges in lost for offsets in ranges or ()))
                 await revise_gaps(clients.metadata, str(where.topic_id), number, "found", arrived)
 
+    async def record_for_link(self, lost: Iterable[Gap]) -> None:
+        """Records the losses of a linked topic as open gaps, from which its link learns that the copy is not whole."""
+        if is_being_copied(self._topic.configs):
+            topic_id = str(self._topic.topic_id)
+            for gap in lost:
+                await revise_gaps(
+                    self._session.metadata, topic_id, gap.partition, "lost", [gap.offsets]
+                )
+
     async def accept(self, removed: Iterable[Gap] = ()) -> None:
         """Accepts the losses that the audit and `damaged_files` have found.
 

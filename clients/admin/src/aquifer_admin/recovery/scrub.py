@@ -5,12 +5,12 @@ from dataclasses import replace
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer_core.cluster_metadata.gaps import Gap, offsets_text
+from aquifer_core.cluster_metadata.links import copy_again_remedy
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.topic import is_coordinated, may_have_placeholders
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.text.escaping import shell_arguments
 from aquifer_rpc.convert import tip_to_pb
 from aquifer_rpc.convert.health import gap_to_pb
 
@@ -59,6 +59,7 @@ async def scrub_topic(
     scrubbed = await _scrub_segments(session, partitions, options, topic.gaps)
     if options.heal:
         await losses.forget_arrived(wal)
+        await losses.record_for_link(scrubbed.unhealable)
     if options.accept_loss:
         await losses.accept(
             Gap(number, finding.segment.start_offset, finding.segment.end_offset + 1)
@@ -78,10 +79,7 @@ async def scrub_topic(
         scrubbed, wal=wal, mirror=mirror, audit=await losses.audit(), accepted=losses.accepted
     )
     if is_being_copied(topic.configs) and (scrubbed.has_loss_to_accept or scrubbed.accepted):
-        notice = (
-            f"{name} is a link's copy, so its source may still have the lost records. If `aquifer link status` shows that"
-            f" the source is whole, run `aquifer topics delete {shell_arguments(name)}`, and the link copies the topic again."
-        )
+        notice = f"{name} is a link's copy, so its source may still have the lost records. Before you promote it, {copy_again_remedy(name)}."
         return replace(scrubbed, notices=[notice])
     return scrubbed
 
@@ -109,13 +107,9 @@ async def _require_no_better_replica(
     numbers = {number for number, _, _ in held}
     suspects = [where for where in partitions if where.partition in numbers]
     check_only = replace(options, heal=False, accept_loss=False)
-    lost = [
-        (number, range(finding.segment.start_offset, finding.segment.end_offset + 1))
-        for number, finding in (await _scrub_segments(session, suspects, check_only)).findings
-        if finding.action in ("missing", "corrupt") and not finding.remedy
-    ]
+    lost = (await _scrub_segments(session, suspects, check_only)).unhealable
     for number, broker_id, local in sorted(held, key=lambda replica: replica[2].start):
-        for offsets in (span for partition, span in lost if partition == number):
+        for offsets in (gap.offsets for gap in lost if gap.partition == number):
             if shared := range(max(local.start, offsets.start), min(local.stop, offsets.stop)):
                 raise PreconditionError(
                     f"no loss is accepted, because broker {broker_id} still has offsets {offsets_text(shared)} of"

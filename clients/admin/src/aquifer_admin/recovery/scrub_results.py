@@ -67,10 +67,15 @@ class Scrubbed:
         return self.audit is not None and (unhealed or bool(self.wal))
 
     @property
-    def unhealable_records(self) -> int:
-        """The number of offsets in missing or corrupt segments that have no remedy."""
-        return sum(
-            finding.segment.end_offset - finding.segment.start_offset + 1
-            for _, finding in self.findings
+    def unhealable(self) -> list[Gap]:
+        """The offsets of the missing or corrupt segments that have no remedy."""
+        return [
+            Gap(number, finding.segment.start_offset, finding.segment.end_offset + 1)
+            for number, finding in self.findings
             if finding.action in ("missing", "corrupt") and not finding.remedy
-        )
+        ]
+
+    @property
+    def unhealable_records(self) -> int:
+        """The number of those offsets."""
+        return sum(len(gap.offsets) for gap in self.unhealable)

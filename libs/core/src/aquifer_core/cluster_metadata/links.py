@@ -180,6 +180,12 @@ def unfence_command(link: str, *, needs_login: bool) -> str:
     return f"`aquifer link unfence {shell_arguments(link, options=options)}`"
 
 
+def copy_again_remedy(topic: str) -> str:
+    """What to do about a copy that has lost records. A link cannot tell a loss at its source from compaction."""
+    delete = f"`aquifer topics delete {shell_arguments(topic)}`"
+    return f"make sure that the source has lost no records of its own, and then run {delete} to have all of them copied again"
+
+
 def part_of(acl: Acl, parts: int) -> int:
     """The number of the request that carries an ACL, if all of them take this many. A principal's ACLs change together."""
     return zlib.crc32(acl.principal.encode()) % max(1, parts)

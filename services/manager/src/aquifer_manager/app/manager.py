@@ -268,7 +268,7 @@ class Manager:
                 clock=self._clock,
                 scan_interval_s=settings.wal_scan_interval_ms / 1000,
             )
-            await self._start_audits(
+            audits = await self._start_audits(
                 stack,
                 Surveyor(metadata_channel, metadata, brokers.connect, storage_channel),
                 metadata_channel,
@@ -292,6 +292,7 @@ class Manager:
                 scratch=factory.scratch_file,
                 require_store=require_store,
                 write_manifest=manifests.write_now,
+                audited_loss=audits.loss_in,
                 clock=clock,
                 telemetry=self._telemetry,
                 retention=factory.overrides,
@@ -357,7 +358,7 @@ class Manager:
         surveyor: Surveyor,
         metadata: Channel,
         others: Sequence[FindingSource],
-    ) -> None:
+    ) -> Audits:
         follower = AuditFollower(surveyor, metadata, self._clock)
         audits = Audits(
             surveyor.survey, FindingsGauge().record, self._clock, others, follower.survey
@@ -366,6 +367,7 @@ class Manager:
             add_AuditReportServiceServicer_to_server, AuditReportServicer(audits, self._clock)
         )
         await stack.enter_async_context(self._loop("audit", audits.run, AUDIT_INTERVAL_S))
+        return audits
 
     async def _start_manifest_writer(
         self, stack: AsyncExitStack, channels: list[Channel]

@@ -10,7 +10,7 @@ import structlog
 from aquifer_core.cluster_metadata.gaps import Gap, without
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.audit import OffsetEvidence, Unaccounted, audit_offsets
-from aquifer_core.health.findings import Finding, errors_first
+from aquifer_core.health.findings import Finding, FindingCode, errors_first
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -21,6 +21,7 @@ AUDIT_INTERVAL_S: Final = 30.0
 _SMALL_CLUSTER: Final = 2_000
 """With up to this many partitions, a request waits for a new audit instead of getting the last report."""
 _MAX_WAITING: Final = 1_000
+_LOST_RECORDS: Final = (FindingCode.OFFSETS_MISSING, FindingCode.OFFSETS_UNREADABLE)
 
 FindingSource = Callable[[], Sequence[Finding]]
 """What another part of the manager has found wrong with the cluster."""
@@ -68,6 +69,7 @@ class Audits:
         self._others = others
         self._clock = clock
         self._last: AuditReport | None = None
+        self._losses: Mapping[str, Finding] = {}
         self._runs: RequestBatcher[bool, AuditReport] = RequestBatcher(
             self._audit_cluster, most_at_once=2, most_together=_MAX_WAITING
         )
@@ -88,6 +90,11 @@ class Audits:
             else await self._runs.answer(not last or last.partitions <= _SMALL_CLUSTER)
         )
 
+    def loss_in(self, topic: str, since_s: float) -> Finding | None:
+        """Returns a finding about lost or unreadable records of a topic from the last audit, if that began after a monotonic time."""
+        is_recent = self._last is not None and self._last.started_s > since_s
+        return self._losses.get(topic) if is_recent else None
+
     async def _audit_cluster(self, callers: Sequence[bool]) -> list[AuditReport]:
         """Audits the cluster for several callers, each of which says whether everything is to be read."""
         gather = partial(self._survey, "") if any(callers) else self._survey_changes
@@ -100,6 +107,12 @@ class Audits:
         for finding in report.findings:
             if finding.is_error and finding not in known:
                 logger.warning("audit_finding", code=finding.code, finding=finding.text)
+        self._losses = {
+            topic: finding
+            for finding in report.findings
+            if finding.code in _LOST_RECORDS
+            for topic, _ in finding.partitions
+        }
         self._record(report.findings)
         return [report] * len(callers)
 

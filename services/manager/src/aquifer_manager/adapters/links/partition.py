@@ -10,7 +10,12 @@ from typing import Final
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.read_replica import SourceRange
-from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
 from aquifer_core.formats.batches.filler import MAX_FILLED
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
@@ -400,9 +405,11 @@ class PartitionCopy:
         metadata, end = self._context.parts.metadata, extent.end_offset
         last = await metadata.remote_log_segment_metadata(self.where, extent.last_epoch, end - 1)
         if last is None or last.end_offset != end - 1:
-            remedy = f"see `aquifer scrub {shell_arguments(self.where.topic)}`"
-            raise UnavailableError(f"no segment of the copy ends at offset {end - 1}; {remedy}")
+            raise self._damaged(f"no segment of the copy ends at offset {end - 1}")
         return last
+
+    def _damaged(self, cause: str) -> UnavailableError:
+        return UnavailableError(f"{cause}; see `aquifer scrub {shell_arguments(self.where.topic)}`")
 
     async def _known_end(self, extent: SourceRange) -> CopyEnd:
         """Returns the state at the copy's end. It is read from the last segment unless this manager has written that."""
@@ -417,8 +424,13 @@ class PartitionCopy:
 
     async def _end_of(self, segment: RemoteLogSegmentMetadata) -> CopyEnd:
         storage = self._context.parts.storage
-        epochs = await storage.fetch_index(segment, IndexType.LEADER_EPOCH)
-        snapshot = await storage.fetch_index(segment, IndexType.PRODUCER_SNAPSHOT)
+        try:
+            epochs = await storage.fetch_index(segment, IndexType.LEADER_EPOCH)
+            snapshot = await storage.fetch_index(segment, IndexType.PRODUCER_SNAPSHOT)
+        except (RemoteResourceNotFoundError, CorruptDataError) as error:
+            raise self._damaged(
+                f"the copy's last segment cannot be read ({error.message})"
+            ) from error
         return CopyEnd(
             offset=segment.end_offset + 1,
             lineage=LeaderEpochCache(parse_leader_epochs(epochs)),

@@ -12,6 +12,7 @@ from aquifer_core.bounds.services import SEGMENT_CHANGES
 from aquifer_core.cluster_metadata.links import LinkPatterns
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, InvalidRequestError
+from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -40,6 +41,7 @@ class LinkParts:
         scratch: Opens an empty file that is gone once it is closed.
         require_store: Raises if storage uses the wrong store.
         write_manifest: Returns once the bucket has the present cluster metadata.
+        audited_loss: See `Audits.loss_in`.
     """
 
     channels: tuple[Channel, Channel]
@@ -50,6 +52,7 @@ class LinkParts:
     scratch: Callable[[], IO[bytes]]
     require_store: Callable[[], Awaitable[None]]
     write_manifest: Callable[[], Awaitable[None]]
+    audited_loss: Callable[[str, float], Finding | None]
     clock: Clock
     telemetry: Telemetry
     retention: RetentionOverrides

@@ -134,7 +134,7 @@ class Promotion:
                 yield Item.of_failure(cause, Check.RECORDS).about(copy.name)
             elif not all(one.extent and one in self._first_ends for one in copy.partitions):
                 yield passing("it has not been read at the source yet").about(copy.name)
-            elif item := copy.later_start():
+            elif item := copy.damage():
                 yield item.about(copy.name)
             elif count:
                 yield passing(f"{count:,} offsets have not arrived").about(copy.name)
@@ -228,6 +228,14 @@ class Promotion:
                 if progress.seen_ms
                 else "the source was never read, so any record may be missing"
             )
+        lost = [
+            f"{offsets_text(gap.offsets)} of partition {gap.partition}"
+            for partition in copy.partitions
+            if (extent := partition.extent) is not None
+            for gap in extent.gaps
+            if gap.end_offset > extent.start_offset
+        ]
+        losses += named("offsets that the copy has lost", lost)
         if aborted := sum(count for _, count in cuts):
             losses.append(f"transactions without a copied outcome are aborted: {aborted}")
         return losses + [f"overridden: {shortened(item.text, 400)}" for item in overridden]
@@ -239,6 +247,7 @@ class Promotion:
         )
         await call_unary(context.service.SealLinkedTopics, request, deadline_s=_SEAL_S, retry=False)
         for final in finals:
+            self._topics.copying[final.topic.name].is_sealed = True
             logger.info(
                 "linked_topic_sealed",
                 link=context.run.name,

@@ -16,6 +16,7 @@ from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import SourceLog, SourcePartition, SourceTopic
 from aquifer_manager.domain.links.checklist import (
     Item,
+    audited_loss,
     conflict_remedy,
     later_start,
     lost_here,
@@ -41,6 +42,7 @@ class TopicCopy:
         restarts: How often the copy was begun again.
         is_protected: What the database says of its protection at the source; None until that is known.
         is_recorded: The bucket has a manifest with this topic. Until then, a rebuild would take its segments for a writable topic's.
+        is_sealed: This manager has sealed it, so the remedies for a copy no longer apply.
     """
 
     def __init__(
@@ -55,10 +57,11 @@ class TopicCopy:
         self.configs: LinkedConfigs | None = None
         self.following: Final = Failure()
         self.is_protected: bool | None = None
-        self.is_recorded = False
+        self.is_recorded = self.is_sealed = False
         self._context = context
         self._earlier = earlier or pb.TopicProgress()
         self.restarts = self._earlier.restarts
+        self._adopted_s = context.clock.monotonic_s()
         self._conflict = ""
         self._ends: list[int] = []
         self.written_ms = self._expired_ms = self._expired_offsets = 0
@@ -146,8 +149,11 @@ class TopicCopy:
                 return f"partition {partition.where.partition}: {cause}"
         return ""
 
-    def later_start(self) -> Item | None:
-        """The item for a partition that lacks the first records of its source."""
+    def damage(self) -> Item | None:
+        """The item for records that were copied, and that consumers cannot read although no gap is recorded."""
+        # An earlier audit may have seen another topic of this name.
+        if finding := self._context.parts.audited_loss(self.name, self._adopted_s):
+            return audited_loss(self.name, finding.cause)
         return self._first(later_start)
 
     def items(self) -> list[Item]:
@@ -177,14 +183,14 @@ class TopicCopy:
             retained_offsets=sum(one.seen.end - one.seen.start for one in partitions if one.seen),
             seen_ms=self.seen_ms or earlier.seen_ms,
             complete_ms=min(partition.complete_ms for partition in partitions),
-            problem=shortened(self.problem(), _MAX_TEXT),
+            problem="" if self.is_sealed else shortened(self.problem(), _MAX_TEXT),
             expired_offsets=earlier.expired_offsets + expired_offsets,
             expired_ms=self._expired_ms or earlier.expired_ms,
             restarts=self.restarts,
             has_diverged=any(partition.has_diverged for partition in partitions),
         )
         progress.lag = self._lag() if self.seen_ms else max(earlier.lag, self._lag())
-        if not progress.problem:
+        if not (progress.problem or self.is_sealed):
             progress.blocker = shortened(next(map(str, self.items()), ""), _MAX_TEXT)
         return progress
 
@@ -219,7 +225,7 @@ class TopicCopy:
             if (cause := partition.listing.cause or partition.copying.cause) or seen is None:
                 text = f"partition {number}: {cause or 'it has not been read at the source yet'}"
                 return Item.of_failure(text, Check.RECORDS) if cause else passing(text)
-        if item := self.later_start():
+        if item := self.damage():
             return item
         if self.seen_ms - self.written_ms < QUIET_MS:
             text = f"the source was written to in the last {QUIET_MS // 1000} s"

@@ -5,7 +5,13 @@ from typing import Final, NamedTuple, Self
 
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.gaps import offsets_text
-from aquifer_core.cluster_metadata.links import Check, LinkPatterns, acl_text, named
+from aquifer_core.cluster_metadata.links import (
+    Check,
+    LinkPatterns,
+    acl_text,
+    copy_again_remedy,
+    named,
+)
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.config.withholding import IS_PROTECTED, WITHHELD_REMEDY, withheld_text
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
@@ -62,8 +68,15 @@ def lost_here(topic: str, number: int, copy: SourceRange, source_start: int) -> 
     for gap in copy.gaps:
         if lost := range(max(gap.start_offset, source_start), gap.end_offset):
             text = f"has lost the offsets {offsets_text(lost)} here, which the source still has"
-            return Item(Check.RECORDS, f"partition {number} {text}", conflict_remedy(topic))
+            remedy = f"{copy_again_remedy(topic)}; to keep the copy, promote it with --force"
+            return Item(Check.RECORDS, f"partition {number} {text}", remedy)
     return None
+
+
+def audited_loss(topic: str, cause: str) -> Item:
+    """The item for a copy of which the audit cannot find or read records."""
+    remedy = f"see `aquifer scrub {shell_arguments(topic)}`"
+    return Item(Check.RECORDS, cause.partition("; ")[0], remedy)
 
 
 def open_transaction(number: int, offset: int) -> Item:

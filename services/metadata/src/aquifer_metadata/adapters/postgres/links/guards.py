@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.links import unfence_command
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE
@@ -35,6 +36,11 @@ _FRESH_REPORT: Final = text(
 _WITH_RECORDS: Final = text(f"""
 SELECT min(name) FROM topic t WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) AND EXISTS (
   SELECT FROM remote_log_segment s WHERE s.topic_id = t.topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
+""")
+_GAPS: Final = text("""
+SELECT topic_id, partition, greatest(start_offset, earliest_log_offset), end_offset
+FROM offset_gap LEFT JOIN remote_log_partition USING (topic_id, partition)
+WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) ORDER BY 1, 2, 3
 """)
 
 
@@ -75,7 +81,7 @@ async def check_may_delete(
     if force:
         return
     report = pb.LinkReport.FromString(await connection.scalar(_FRESH_REPORT, {"name": name}) or b"")
-    if cause := _left_at_source(stored, report):
+    if cause := _left_at_source(stored, report) or await _lost_copies(connection, stored):
         raise PreconditionError(cause, reason=ErrorReason.NOT_READY)
     at_source = {
         topic.topic_id
@@ -109,6 +115,21 @@ def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
         if row is None or not row.seen_ms or report.problem or row.problem:
             cause = report.problem or (row and row.problem) or "no manager has looked lately"
             return f"the source may have records that {promoted.name} lacks, and cannot be read ({cause}); if it is gone for good, add --force"
+    return ""
+
+
+async def _lost_copies(connection: AsyncConnection, stored: pb.StoredLink) -> str:
+    """Names copied offsets that a promoted topic has lost, with the remedy, or returns an empty text."""
+    promoted = {to_uuid(KafkaUuid.parse(topic.topic_id)): topic for topic in stored.promoted}
+    if not (stored.link.bootstrap and promoted):
+        return ""
+    for topic_id, number, start, end in await connection.execute(
+        _GAPS, {"topic_ids": list(promoted)}
+    ):
+        topic = promoted[topic_id]
+        copied = topic.end_offsets[number] if number < len(topic.end_offsets) else 0
+        if lost := range(start, min(end, copied)):
+            return f"{topic.name}-{number} has lost the offsets {offsets_text(lost)}, which the source may still have; copy those records yourself, and add --force"
     return ""
 
 

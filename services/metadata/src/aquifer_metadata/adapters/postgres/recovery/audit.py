@@ -69,6 +69,10 @@ DELETE FROM offset_gap g WHERE NOT EXISTS (
 OR accepted AND end_offset <= (
   SELECT earliest_log_offset FROM remote_log_partition p WHERE (p.topic_id, p.partition) = (g.topic_id, g.partition))
 """)
+# Links and read replicas look for written rows (`read_replica.changes`), and a gap that is taken back leaves none.
+_TOUCH: Final = text("""
+UPDATE topic_partition SET leader_epoch = leader_epoch WHERE topic_id = :topic_id AND partition = ANY(CAST(:partitions AS int[]))
+""")
 _IS_RESTORED_FOR_KAFKA: Final = text(
     "SELECT EXISTS (SELECT FROM kafka_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)"
 )
@@ -138,6 +142,8 @@ class SqlAuditStore:
             changes = await change_log.begin(connection)
             reported = [gap._replace(accepted=False) for gap in lost]
             await record_gaps(connection, key, reported, found)
+            if numbers := list({gap.partition for gap in found}):
+                await connection.execute(_TOUCH, {"topic_id": key, "partitions": numbers})
             if await load_hosted_topics(connection, [key]):
                 changes.topic_ids.add(key)
             await changes.finish()
