@@ -76,11 +76,44 @@ def test_a_log_that_is_given_up_resumes_above_the_known_offsets():
     assert report(resuming, 1, resume_offset=100).min_resume_offset == 0
 
 
-def test_a_follower_is_released_at_once():
-    led = replace(CRASHED, isr=(2,), last_known_isr=(1,), leader=2)
-    after = miss(led, 1)
-    assert (after.offline_replicas, after.missing_replicas, after.last_known_isr) == ((), {}, ())
-    assert 1 not in after.directories
+LED = replace(CRASHED, isr=(2,), last_known_isr=(1,), leader=2)
+
+
+def is_released(state):
+    waiting = state.offline_replicas or state.missing_replicas or state.last_known_isr
+    return not waiting and 1 not in state.directories
+
+
+def test_a_follower_is_released_once_the_leader_has_flushed():
+    waiting = miss(LED, 1)
+    assert (waiting.missing_replicas, waiting.last_known_isr) == ({1: 100}, (1,))
+    assert give_up(waiting, 1) == waiting
+    assert report(waiting, 3, is_flushed=True) == waiting
+    later = replace(waiting, partition_epoch=waiting.partition_epoch + 1)
+    early = ReplicaReport(
+        topic_id=KafkaUuid.ZERO,
+        partition=0,
+        leader_epoch=waiting.leader_epoch,
+        partition_epoch=waiting.partition_epoch,
+        is_flushed=True,
+    )
+    assert leadership.reported(later, 2, early, LIVE, unclean=False) == later
+
+    assert is_released(report(waiting, 2, is_flushed=True))
+
+
+def test_a_leader_of_the_previous_release_is_not_asked_to_flush():
+    assert is_released(miss(replace(LED, directories={1: "a"}), 1))
+
+
+def test_a_missing_log_counts_if_its_leader_had_lost_power():
+    state = leadership.fenced(miss(LED, 1), {2}, (1, 3), unclean=False)
+    state = leadership.registered(state, 2, LIVE, intact=False, unclean=False)
+    state = end_at(end_at(state, 2, 60), 3, 50)
+    assert state.leader == NO_LEADER
+
+    state = leadership.registered(state, 1, LIVE, intact=True, unclean=False)
+    assert end_at(state, 1, 100).leader == 1
 
 
 @pytest.mark.parametrize(
@@ -92,7 +125,7 @@ def test_only_a_complete_former_member_stands_in(ends, leader):
     state = miss(CRASHED, 1)
     for broker_id, offset in ends.items():
         state = end_at(state, broker_id, offset)
-    assert (state.leader, bool(state.missing_replicas)) == (leader, leader == NO_LEADER)
+    assert (state.leader, state.missing_replicas) == (leader, {1: 100})
     assert state.min_resume_offset == 0
 
 

@@ -46,6 +46,24 @@ async def test_the_partition_is_offline_until_its_log_returns_or_is_given_up(clu
     assert await produce(await cluster.leader(1), client_batch()) == (ErrorCode.none, 6)
 
 
+@pytest.mark.parametrize("records", [0, 5])
+async def test_a_follower_begins_again_after_its_leader_has_flushed(cluster, records):
+    await cluster.start(1, 2)
+    topic = await cluster.create(1, 2)
+    if records:
+        await produce(topic, client_batch(records))
+    await eventually(lambda: 2 in cluster.metadata.topics["t"].partitions[0].directories)
+    await cluster.stop(2)
+    shutil.rmtree(cluster.root / "2")
+    assert cluster.log(1).recovery_point == 0
+
+    await cluster.start(2)
+    await eventually((cluster.root / "2/t-0").exists)
+    assert cluster.log(1).recovery_point == records
+    await cluster.until_isr(1, 2)
+    assert cluster.log_bytes(2) == cluster.log_bytes(1)
+
+
 async def test_a_broker_with_disks_must_name_them(tmp_path):
     properties = broker_properties(tmp_path, 1)
     del properties["log.dirs"]

@@ -7,7 +7,12 @@ from operator import attrgetter
 from typing import Final
 
 from aquifer_core.bounds.stored import CHANGED_PARTITIONS
-from aquifer_core.cluster_metadata.topology import UNKNOWN_DIRECTORY, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    UNKNOWN_DIRECTORY,
+    PartitionInfo,
+    TopicInfo,
+)
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 
@@ -56,7 +61,7 @@ async def find_missing_logs(
         for topic in snapshot.hosted_topics
         if not topics or topic.name in topics
         for info in topic.partitions
-        if broker_id in info.missing_replicas
+        if broker_id in info.missing_replicas and info.leader == NO_LEADER
     ]
     tiered = await _tiered_ends(session, sorted({log.topic_id for log in logs}))
     return [

@@ -1,9 +1,10 @@
 """Reports what elections need to know about this broker's replicas."""
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import Final
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 import structlog
 from aquifer_core.cluster_metadata.topology import (
@@ -29,6 +30,8 @@ logger = structlog.get_logger(__name__)
 
 _BATCH_SIZE: Final = 1_000
 _LAST_REPORT_S: Final = 2.0
+_FLUSHING_S: Final = 0.5
+"""No further flush begins after this time, so that the next reports do not wait for all of them."""
 
 
 class ReplicaReporter:
@@ -54,6 +57,9 @@ class ReplicaReporter:
         self._watched: WeakSet[PartitionLog] = WeakSet()
         # By topic and partition, the leader epoch, partition epoch and directory of the last report that had one.
         self._told_directories: dict[KafkaUuid, dict[int, tuple[int, int, str]]] = {}
+        # The led logs whose missing replicas wait for a flush, and those that have had it, each with the partition epoch.
+        self._unflushed: dict[PartitionLog, int] = {}
+        self._flushed: WeakKeyDictionary[PartitionLog, int] = WeakKeyDictionary()
         self.loop = SupervisedLoop("replica reports", self._send, interval_s=1.0, backoff_max_s=1.0)
         view.on_change(self._view_changed)
         event_loop = asyncio.get_running_loop()
@@ -115,6 +121,18 @@ class ReplicaReporter:
         for report in reports:
             if self._view.hosted_topic(report.topic_id):
                 self._note_told(report)
+        if not is_last:
+            await self._flush_some()
+
+    async def _flush_some(self) -> None:
+        now_s = asyncio.get_running_loop().time
+        until_s = now_s() + _FLUSHING_S
+        while self._unflushed and now_s() < until_s:
+            log, partition_epoch = self._unflushed.popitem()
+            with suppress(AquiferError):  # The log is offline, or has left this broker.
+                await log.flush()
+                self._flushed[log] = partition_epoch
+                self.loop.wake()
 
     def _note_told(self, report: ReplicaReport) -> None:
         topic_id, number = report.topic_id, report.partition
@@ -146,6 +164,7 @@ class ReplicaReporter:
 
     def _reports(self, *, is_last: bool) -> list[ReplicaReport]:
         reports: list[ReplicaReport] = []
+        self._unflushed = {}
         for topic_id, replicas in tuple(self._unsettled.items()):
             topic = self._view.hosted_topic(topic_id)
             if topic and (left := [e for e in replicas if not self._is_settled(topic, e, is_last)]):
@@ -162,7 +181,9 @@ class ReplicaReporter:
         awaits_leader = self._owes_end(topic, info) or info.leader_recovering or info.last_known_isr
         if (
             info.leader == NO_LEADER
-            or (info.leader == self._node_id and (awaits_leader or is_last))
+            or (
+                info.leader == self._node_id and (awaits_leader or info.missing_replicas or is_last)
+            )
             or self._node_id in info.offline_replicas
         ):
             return False
@@ -210,9 +231,19 @@ class ReplicaReporter:
             report = partial(report, directory=str(log.directory_id))
         if is_replicated and self._owes_watermark(info, log, is_last):
             report = partial(report, high_watermark=log.high_watermark)
+        report = partial(report, is_flushed=self._has_flushed(info, log))
         bare = report()
-        has_news = bare.directory or bare.high_watermark
+        has_news = bare.directory or bare.high_watermark or bare.is_flushed
         return self._report_log(topic, info, log, report) or (bare if has_news else None)
+
+    def _has_flushed(self, info: PartitionInfo, log: PartitionLog) -> bool:
+        """Whether this leader has made the flush for which missing replicas wait. If it has yet to, the flush is queued."""
+        if info.leader != self._node_id or not info.missing_replicas:
+            return False
+        if self._flushed.get(log) != info.partition_epoch:
+            self._unflushed[log] = info.partition_epoch
+            return False
+        return True
 
     def _owes_watermark(self, info: PartitionInfo, log: PartitionLog, is_last: bool) -> bool:
         """Whether this leader must tell how far it has committed. That shows whether a former ISR member can stand in for its log."""

@@ -147,7 +147,7 @@ class PartitionInfo:
         directories: By broker id, the id of the log dir that has the replica's log (KIP-858). A replica without an entry
             may begin with an empty log.
         missing_replicas: The replicas whose brokers lack that log, each with the offset that the partition is known to
-            have reached. There are none while the partition has a leader.
+            have reached. A leader ends their wait by flushing its own log.
         min_resume_offset: After a missing replica was given up, the lowest offset at which the recovering leader may resume.
     """
 
@@ -417,6 +417,7 @@ class ReplicaReport:
         directory: The id of the log dir that has its log, or empty if the report does not say.
         is_missing: The broker lacks the log that `PartitionInfo.directories` names. It is `offline` too.
         is_erased: The broker has given up this log of a hidden topic, to make room. It is `offline` too.
+        is_flushed: As leader, it has flushed the records that it had when it learned of `missing_replicas`.
         high_watermark: As leader, the offset below which it has committed records, or 0 if the report does not say.
     """
 
@@ -432,6 +433,7 @@ class ReplicaReport:
     directory: str = ""
     is_missing: bool = False
     is_erased: bool = False
+    is_flushed: bool = False
     high_watermark: int = 0
 
 

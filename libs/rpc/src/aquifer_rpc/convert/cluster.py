@@ -162,6 +162,7 @@ def replica_report_to_pb(value: ReplicaReport) -> pb.ReplicaReport:
         skipped_offsets=value.skipped_offsets,
         directory=value.directory,
         is_missing=value.is_missing,
+        is_flushed=value.is_flushed,
         is_erased=value.is_erased,
         high_watermark=value.high_watermark,
     )
@@ -180,6 +181,7 @@ def replica_report_from_pb(message: pb.ReplicaReport) -> ReplicaReport:
         directory=message.directory and str(uuid_from_pb(message.directory, "directory")),
         skipped_offsets=message.skipped_offsets,
         is_missing=message.is_missing,
+        is_flushed=message.is_flushed,
         is_erased=message.is_erased,
         high_watermark=message.high_watermark,
     )

@@ -2429,6 +2429,7 @@ class ReplicaReport(_message.Message):
     IS_ERASED_FIELD_NUMBER: _builtins.int
     HIGH_WATERMARK_FIELD_NUMBER: _builtins.int
     SKIPPED_OFFSETS_FIELD_NUMBER: _builtins.int
+    IS_FLUSHED_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id."""
     partition: _builtins.int
@@ -2453,6 +2454,8 @@ class ReplicaReport(_message.Message):
     """As leader, the offset below which it has committed records; 0 if the report does not say."""
     skipped_offsets: _builtins.int
     """With `resume_offset`, how many offsets it has left out just before, to reach `min_resume_offset`."""
+    is_flushed: _builtins.bool
+    """As leader, it has flushed the records that it had at `partition_epoch`, so that the missing replicas may begin again."""
     @_builtins.property
     def log_end(self) -> Global___LogEnd:
         """Given while the partition has no leader."""
@@ -2473,10 +2476,11 @@ class ReplicaReport(_message.Message):
         is_erased: _builtins.bool = ...,
         high_watermark: _builtins.int = ...,
         skipped_offsets: _builtins.int = ...,
+        is_flushed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "_resume_offset", b"_resume_offset", "log_end", b"log_end", "resume_offset", b"resume_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "_resume_offset", b"_resume_offset", "committed_without_last_known_isr", b"committed_without_last_known_isr", "directory", b"directory", "high_watermark", b"high_watermark", "is_erased", b"is_erased", "is_missing", b"is_missing", "leader_epoch", b"leader_epoch", "log_end", b"log_end", "offline", b"offline", "partition", b"partition", "partition_epoch", b"partition_epoch", "resume_offset", b"resume_offset", "skipped_offsets", b"skipped_offsets", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_log_end", b"_log_end", "_resume_offset", b"_resume_offset", "committed_without_last_known_isr", b"committed_without_last_known_isr", "directory", b"directory", "high_watermark", b"high_watermark", "is_erased", b"is_erased", "is_flushed", b"is_flushed", "is_missing", b"is_missing", "leader_epoch", b"leader_epoch", "log_end", b"log_end", "offline", b"offline", "partition", b"partition", "partition_epoch", b"partition_epoch", "resume_offset", b"resume_offset", "skipped_offsets", b"skipped_offsets", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__log_end: _TypeAlias = _typing.Literal["log_end"]  # noqa: Y015
     _WhichOneofArgType__log_end: _TypeAlias = _typing.Literal["_log_end", b"_log_end"]  # noqa: Y015

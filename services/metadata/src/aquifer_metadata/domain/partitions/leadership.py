@@ -8,8 +8,9 @@ Such a leader, and an only replica that may have lost records, is `leader_recove
 takes no writes until it has reported the offset at which its log resumes. The state belongs to the
 partition, so it outlasts crashes and further elections.
 
-A broker that lacks the log that `directories` names reports its replica as missing, and does not begin it again. Once the
-partition has a leader, the replica is released, and is refilled from there. Without a leader, the partition waits for
+A broker that lacks the log that `directories` names reports its replica as missing, and does not begin it again. Once a
+leader has flushed its own log, the replica is released, and is refilled from there. Until then a power cut can take records
+from the leader that only the missing log has, and a leader with a lease may already be dead. Without a leader, the partition waits for
 the missing log, unless another replica is known to be as complete, or until the operator gives the log up.
 
 `live` holds the brokers with a lease. `unclean` is the topic's `unclean.leader.election.enable`.
@@ -119,13 +120,13 @@ def reported(
         return partition
     if report.is_missing and broker_id not in partition.directories:
         return partition  # It has been released since.
-    after = _online(partition, {broker_id})
-    if report.is_erased:
-        after = replace(after, directories=_except(after.directories, {broker_id}))
-    elif report.is_missing:
-        after = replace(after, missing_replicas={**after.missing_replicas, broker_id: known_end})
-    elif report.directory:
-        after = replace(after, directories={**after.directories, broker_id: report.directory})
+    after = _located(_online(partition, {broker_id}), broker_id, report, known_end)
+    is_from_leader = (partition.leader, partition.partition_epoch) == (
+        broker_id,
+        report.partition_epoch,
+    )
+    if report.is_flushed and is_from_leader:
+        after = _released(after, after.missing_replicas)
     if report.offline or report.is_missing:
         offline = _among(after.replicas, {*after.offline_replicas, broker_id})
         after = _withdrawn(
@@ -135,11 +136,7 @@ def reported(
         after = replace(after, log_ends={**after.log_ends, broker_id: report.log_end})
     elif report.resume_offset is not None and partition.leader == broker_id:
         after = replace(after, leader_recovering=False, min_resume_offset=0)
-    elif (
-        report.committed_without_last_known_isr
-        and partition.leader == broker_id
-        and partition.partition_epoch == report.partition_epoch
-    ):
+    elif report.committed_without_last_known_isr and is_from_leader:
         after = replace(after, last_known_isr=())
     return _versioned(partition, _with_leader(after, live, unclean=unclean))
 
@@ -148,7 +145,8 @@ def given_up(
     partition: PartitionInfo, broker_id: int, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
     """Stops waiting for a missing replica's log. The next leader skips the offsets that are known to have been given out."""
-    if (known_end := partition.missing_replicas.get(broker_id)) is None:
+    known_end = partition.missing_replicas.get(broker_id)
+    if known_end is None or partition.leader != NO_LEADER:
         return partition
     after = _released(_withdrawn(partition, {broker_id}, live, intact=False), {broker_id})
     if broker_id in partition.possibly_complete:
@@ -292,6 +290,23 @@ def _online(partition: PartitionInfo, broker_ids: Collection[int]) -> PartitionI
     )
 
 
+def _located(
+    partition: PartitionInfo, broker_id: int, report: ReplicaReport, known_end: int
+) -> PartitionInfo:
+    """Records what a report says about the place of its log."""
+    if report.is_erased:
+        return replace(partition, directories=_except(partition.directories, {broker_id}))
+    if report.is_missing:
+        return replace(
+            partition, missing_replicas={**partition.missing_replicas, broker_id: known_end}
+        )
+    if report.directory:
+        return replace(
+            partition, directories={**partition.directories, broker_id: report.directory}
+        )
+    return partition
+
+
 def _released(partition: PartitionInfo, broker_ids: Collection[int]) -> PartitionInfo:
     """Lets missing replicas begin again, with logs on which nothing relies until they are in sync."""
     return replace(
@@ -405,7 +420,8 @@ def _reduced_to(
 
 
 def _versioned(before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
-    if after.missing_replicas and after.leader != NO_LEADER:
+    # A leader of the previous release reports neither its directory nor a flush.
+    if after.missing_replicas and after.leader not in (NO_LEADER, *after.directories):
         after = _released(after, after.missing_replicas)
     if after == before:
         return before
