@@ -38,6 +38,14 @@ async def allow_reading(side, principal):
     assert not done.results[0].error_code
 
 
+async def delete_acls(side):
+    anything = {"resource_type_filter": 1, "resource_name_filter": None, "pattern_type_filter": 1}
+    anything |= {"principal_filter": None, "host_filter": None}
+    anything |= {"operation": 1, "permission_type": 1}
+    done = await (await side.leader()).ask(None, ApiKey.DELETE_ACLS, 3, filters=[anything])
+    assert done.filter_results[0].matching_acls
+
+
 async def until_served(pair):
     async def is_served():
         return (await pair.ours().fetch(0)).records
@@ -160,14 +168,19 @@ async def test_a_copy_of_release_0_7_0_whose_source_is_gone(linked_pair, metadat
         await connection.execute("UPDATE topic SET configs = configs - %s", [PROTECTED])
         await connection.execute("UPDATE link_run SET claimed_ms = 0")
     await target.start()
-    await pair.restart_target()
 
-    if has_acl:
-        forced = await target.json("aquifer link promote old --force --yes", 1)
-        assert forced["outcome"] == "promoted"
-        await pair.until_withheld()
-    else:
+    if not has_acl:
+        await pair.restart_target()
         await until_served(pair)
+        return
+    with pytest.raises(AquiferError, match="would ignore the cluster's ACLs"):
+        await pair.restart_target()
+    await pair.restart_target(AUTHORIZED)
+    forced = await target.json("aquifer link promote old --force --yes")
+    assert forced["outcome"] == "promoted"
+    await delete_acls(pair.ours())
+    await pair.restart_target()
+    await pair.until_withheld()
 
 
 async def test_the_service_refuses_the_bare_promotion_of_an_earlier_command(linked_pair):
