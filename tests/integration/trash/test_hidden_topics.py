@@ -11,6 +11,7 @@ from aquifer_broker.tiering.copy import broker_log_service
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import InvalidRequestError, PreconditionError, UnavailableError
+from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
 from confluent_kafka import Consumer
 from fixtures.clients.kafka_clients import in_thread, poll_messages
 from fixtures.polling import eventually
@@ -38,6 +39,33 @@ async def test_deleted_topics_move_off_a_drained_broker_beside_their_namesakes(c
         await cluster.assert_serves(topic, range(10))
         assert (await cluster.topics())[topic].configs[EXPIRATION_PAUSED] == "true"
     await cluster.until_errors()
+
+
+@pytest.mark.wide
+async def test_a_drain_after_a_rebuild_waits_for_the_deleted_topics(cluster, monkeypatch):
+    for topic in ("classic", "coordinated"):
+        await cluster.create(topic)
+        await cluster.write(topic)
+        await cluster.delete(topic)
+    await cluster.start(2)
+    await cluster.wait_for_manifest(lambda found: len(found["deleted_topics"]) == 2)
+    await cluster.stop_all()
+    await cluster.lose_database()
+    await cluster.json(REBUILD)
+    with monkeypatch.context() as patch:
+        patch.setattr(SqlTrashStore, "hide_saved", lambda _: asyncio.sleep(0))
+        await cluster.start(1, 2)
+        early = await cluster.run("aquifer brokers drain 1")
+    assert early.code == 1
+    assert "has no replicas" not in early.out
+    assert "logs of topic 'classic'" in " ".join(early.err.split())
+
+    await cluster.json("aquifer brokers drain 1 --apply")
+    await cluster.stop(1)
+    cluster.lose_disks(1)
+    await cluster.json("aquifer brokers remove 1")
+    await cluster.json("aquifer trash restore classic")
+    await cluster.assert_serves("classic", range(10))
 
 
 @pytest.mark.wide

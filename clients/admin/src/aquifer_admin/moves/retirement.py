@@ -1,7 +1,9 @@
 """Drains and removes brokers."""
 
-from collections.abc import Iterator, Sequence
+import asyncio
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Final
 
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
@@ -14,12 +16,16 @@ from aquifer_admin.moves.plan import Goal
 from aquifer_admin.moves.proposal import Proposal, propose
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.services.metadata import Metadata, Snapshot
+
+_HOSTING_S: Final = 15.0
+"""How long the cluster may need to host the topics in the trash, once all brokers are back from a rebuild."""
+_POLL_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drain:
-    """How far a drain has got, and what its brokers hold now."""
+    """How far a drain has got, and what its brokers hold now, as far as that is known."""
 
     proposal: Proposal
     outcome: operation.Outcome
@@ -40,6 +46,7 @@ async def drain_brokers(
         RemoteResourceNotFoundError: a broker is not registered.
         InvalidRequestError: the other brokers cannot take the replicas.
     """
+    unhosted = await _await_hosting(session.metadata, broker_ids, _HOSTING_S if apply else 0)
     snapshot = await session.metadata.snapshot()
     brokers = await _named(session, snapshot, broker_ids)
     goal = Goal(drained=_with_disk(brokers) | drained_brokers(snapshot))
@@ -54,6 +61,8 @@ async def drain_brokers(
             outcome = replace(outcome, errors=list(_late_replicas(brokers)))
     else:
         outcome = await operation.preview(session, snapshot, proposal)
+    outcome = replace(outcome, errors=[*outcome.errors, *_left_behind(unhosted)])
+    brokers = [broker for broker in brokers if broker.broker_id not in unhosted]
     return Drain(proposal=proposal, outcome=outcome, brokers=brokers)
 
 
@@ -104,6 +113,33 @@ async def remove_broker(session: Session, broker_id: int) -> None:
             f"broker {broker_id} is running; stop it first, or after a crash wait for its lease to expire"
         )
     await session.metadata.remove_broker(broker_id=broker_id)
+
+
+async def _await_hosting(
+    metadata: Metadata, broker_ids: Collection[int], patience_s: float
+) -> dict[int, str]:
+    """Waits until brokers host their logs of deleted topics, which no plan sees before. Returns a topic for each broker that does not."""
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + patience_s
+    while True:
+        unhosted = {
+            broker_id: topic.name
+            for page in await metadata.list_trashed_topics()
+            for topic in page.topics
+            for broker_id in topic.saved_on
+            if broker_id in broker_ids
+        }
+        if not unhosted or now_s() >= until_s:
+            return unhosted
+        await asyncio.sleep(_POLL_S)
+
+
+def _left_behind(unhosted: Mapping[int, str]) -> Iterator[str]:
+    for broker_id, name in sorted(unhosted.items()):
+        yield (
+            f"broker {broker_id} has logs of topic {name!r}, which is in the trash and cannot be moved before brokers host it"
+            " again after the rebuild; run this again in a minute. If it lasts, restore the topic, or erase it with `aquifer trash empty TOPIC`"
+        )
 
 
 async def _named(

@@ -245,6 +245,7 @@ class DeletedTopic(_message.Message):
     RESTORED_FROM_FIELD_NUMBER: _builtins.int
     OFFSETS_FIELD_NUMBER: _builtins.int
     MISSING_OFFSETS_FIELD_NUMBER: _builtins.int
+    SAVED_ON_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     name: _builtins.str
@@ -267,6 +268,10 @@ class DeletedTopic(_message.Message):
     """With the sizes, the number of offsets in its logs as last recorded. Its leaders may know of more."""
     missing_offsets: _builtins.int
     """The recorded offsets that no broker has any more, as after they were given up for space."""
+    @_builtins.property
+    def saved_on(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """After a rebuild, the brokers that have its logs without hosting them yet. Those logs cannot be moved meanwhile."""
+
     def __init__(
         self,
         *,
@@ -281,10 +286,11 @@ class DeletedTopic(_message.Message):
         restored_from: _builtins.str = ...,
         offsets: _builtins.int = ...,
         missing_offsets: _builtins.int = ...,
+        saved_on: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_ms", b"deleted_ms", "groups", b"groups", "kept_until_ms", b"kept_until_ms", "missing_offsets", b"missing_offsets", "name", b"name", "offsets", b"offsets", "partitions", b"partitions", "restored_from", b"restored_from", "segments", b"segments", "size_bytes", b"size_bytes", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_ms", b"deleted_ms", "groups", b"groups", "kept_until_ms", b"kept_until_ms", "missing_offsets", b"missing_offsets", "name", b"name", "offsets", b"offsets", "partitions", b"partitions", "restored_from", b"restored_from", "saved_on", b"saved_on", "segments", b"segments", "size_bytes", b"size_bytes", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

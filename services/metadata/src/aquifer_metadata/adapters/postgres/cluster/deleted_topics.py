@@ -48,10 +48,13 @@ UPDATE remote_log_partition r SET earliest_log_offset = greatest(earliest_log_of
 FROM deleted_topic d, jsonb_array_elements(d.partitions) WITH ORDINALITY p (kept, number)
 WHERE d.topic_id = :topic_id AND (r.topic_id, r.partition) = (d.topic_id, number - 1) AND r.delete_state IS NULL
 """)
-_SAVED_ON: Final = text(f"""
-SELECT min(name) FROM deleted_topic WHERE trim(configs ->> '{DISKLESS_MODE}') IS DISTINCT FROM 'coordinator'
-  AND partitions @> jsonb_build_array(jsonb_build_object('replicas', jsonb_build_array(CAST(:broker_id AS int))))
-""")
+SAVED_ON: Final = f"""ARRAY(
+  SELECT DISTINCT replica::int FROM jsonb_path_query(d.partitions, '$[*].replicas[*]') replica
+  WHERE trim(d.configs ->> '{DISKLESS_MODE}') IS DISTINCT FROM 'coordinator' ORDER BY 1)"""
+"""SQL for the brokers that have the logs of `d`, a row of `deleted_topic`, while it is saved."""
+_FIRST_SAVED: Final = text(
+    f"SELECT min(name) FROM deleted_topic d WHERE :broker_id = ANY ({SAVED_ON})"
+)
 _MAKE_DUE: Final = text(f"""
 UPDATE remote_log_partition SET delete_event_timestamp_ms = 0
 WHERE (topic_id, partition) IN (
@@ -122,7 +125,7 @@ async def remove_partitions(
 
 async def saved_on(connection: AsyncConnection, broker_id: int) -> str | None:
     """Returns the name of a saved topic that has a replica on a broker, if there is one."""
-    name: str | None = await connection.scalar(_SAVED_ON, {"broker_id": broker_id})
+    name: str | None = await connection.scalar(_FIRST_SAVED, {"broker_id": broker_id})
     return name
 
 

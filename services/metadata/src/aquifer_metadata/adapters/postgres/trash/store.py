@@ -21,6 +21,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import (
     DATABASE_NOW_MS,
+    SAVED_ON,
     make_due,
     remove_partitions,
 )
@@ -82,7 +83,7 @@ WHERE topic_id = d.topic_id AND NOT EXISTS (SELECT FROM coordinated_log WHERE to
 _TOPICS: Final = text(f"""
 SELECT topic_id, restored_from, name, jsonb_array_length(partitions) + (SELECT count(*) FROM topic_partition p WHERE p.topic_id = d.topic_id) AS partitions,
   CASE WHEN :with_sizes THEN (SELECT count(DISTINCT each ->> 'group_id') FROM jsonb_array_elements(group_offsets) each) ELSE 0 END AS groups,
-  deleted_ms, kept_until_ms, sizes.*, ({_MISSING}) AS missing_offsets, CASE WHEN :with_sizes THEN (
+  deleted_ms, kept_until_ms, {SAVED_ON} AS saved_on, sizes.*, ({_MISSING}) AS missing_offsets, CASE WHEN :with_sizes THEN (
     SELECT coalesce(sum(greatest(0, greatest(b.end_offset, l.end_offset) - greatest(b.start_offset, l.log_start_offset))), 0)::bigint
     FROM (SELECT * FROM coordinated_log WHERE topic_id = d.topic_id) l FULL JOIN (
       SELECT * FROM partition_bounds WHERE topic_id = d.topic_id UNION ALL
