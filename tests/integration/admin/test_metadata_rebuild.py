@@ -183,9 +183,11 @@ async def test_a_copy_that_was_never_committed_is_restored_once(suite: Suite) ->
     suite.lose_database()
     async with suite.metadata() as (metadata, admin):
         done = await admin.json("metadata", "rebuild", "--apply")
-        assert (done["add"], done["superseded"]) == (1, 1)
-        (row,) = await rows_of(metadata)
-        assert row.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        assert (done["add"], done["retire"]) == (1, 1)
+        assert sorted(row.state for row in await rows_of(metadata)) == [
+            RemoteLogSegmentState.COPY_SEGMENT_FINISHED,
+            RemoteLogSegmentState.DELETE_SEGMENT_STARTED,
+        ]
 
 
 async def test_corrupt_manifest_is_reported_and_hides_nothing_else(

@@ -34,10 +34,12 @@ def metadata(
 def planned(
     stored: list[segment_pb2.RemoteLogSegmentMetadata],
     known: list[segment_pb2.RemoteLogSegmentMetadata],
+    **options,
 ) -> dict[str, Action]:
     holdings = [segment_pb2.StoredSegment(metadata=each) for each in stored]
     return {
-        each.metadata.segment_id.id: each.action for each in plan_partition(holdings, known, NOW_MS)
+        each.metadata.segment_id.id: each.action
+        for each in plan_partition(holdings, known, NOW_MS, **options)
     }
 
 
@@ -77,6 +79,18 @@ def test_a_second_copy_of_the_same_offsets_is_left_out() -> None:
     }
     known = [metadata("row", 0, 20, state=FINISHED)]
     assert set(planned(stored, known).values()) == {Action.SUPERSEDED}
+
+
+def test_an_offline_rebuild_has_second_copies_deleted_unless_they_reach_into_a_gap() -> None:
+    """Neither retention nor compaction would ever remove the records of a copy that metadata lacks."""
+    stored = [
+        metadata("older", 0, 9),
+        metadata("a", 0, 4, event_timestamp_ms=2),
+        metadata("b", 5, 9, event_timestamp_ms=3),
+    ]
+    for accepted, action in (([], Action.RETIRE), ([range(4, 6)], Action.SUPERSEDED)):
+        actions = planned(stored, [], offline=True, accepted=accepted)
+        assert actions == {"older": action, "a": Action.ADD, "b": Action.ADD}
 
 
 def test_the_same_offsets_of_another_lineage_are_kept() -> None:

@@ -33,9 +33,9 @@ class Action(StrEnum):
     KNOWN = "known"
     """Already in metadata, in any state: skip it."""
     SUPERSEDED = "superseded"
-    """Covered by other segments of the same lineage: skip it. A scrub deletes it."""
+    """Covered by other segments of the same lineage, which may lack its records: skip it. A scrub deletes it."""
     RETIRE = "retire"
-    """Replaced by merging or compaction: record it as being deleted, which expiration completes.
+    """Replaced by merging, compaction or another copy: record it as being deleted, which expiration completes.
 
     The same applies to a rewrite's output that cannot be used while its inputs can. Later outputs then outrank it.
     """
@@ -170,7 +170,10 @@ def plan_partition(
         elif not metadata.HasField("rewrite") and (
             segment_id in copied_again or served.supersedes(metadata)
         ):
-            action = Action.SUPERSEDED
+            # Only offline are all the others known to be stored. One that spans a gap lacks the records there.
+            offsets = [range(metadata.start_offset, metadata.end_offset + 1)]
+            is_spare = offline and without(offsets, accepted) == offsets
+            action = Action.RETIRE if is_spare else Action.SUPERSEDED
         else:
             action = Action.ADD
         if action in (Action.ADD, Action.FINISH):
