@@ -11,10 +11,9 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterReque
 from aquifer_admin.recovery import expiration
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal import writer
-from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.errors import PreconditionError, UnavailableError
-from aquifer_core.journal.entries import Bounds, Kind, Marker, Notice, encode_floor, split_entries
+from aquifer_core.journal.entries import Bounds, Kind, Marker, Notice, encode_floor
 from aquifer_core.journal.generations import start_of
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.journal.placeholder import coordinates_of
@@ -25,7 +24,7 @@ from aquifer_manager.adapters import manifest_writer
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import register
 from fixtures.metadata.postgres import new_database
-from fixtures.stack.recoverable_cluster import RecoverableCluster
+from fixtures.stack.journal_cluster import JournalCluster
 from fixtures.stored_journal import (
     COORDINATED,
     LostCluster,
@@ -42,18 +41,13 @@ NEW_EPOCH = 2 * EPOCH_GAP
 APPLY = "aquifer metadata rebuild --apply"
 
 
-class Cluster(RecoverableCluster):
-    @property
-    def journal(self):
-        return GrpcJournalStore(self.channel)
-
+class Cluster(JournalCluster):
     async def log(self, partition=T):
         [log] = await self.journal.logs(0, [key_of(partition)])
         return log
 
     async def entries(self, partition=T):
-        chunks = await self.journal.chunks({key_of(partition): 0})
-        return list(split_entries(b"".join(each.entries for each in chunks)))
+        return await super().entries(partition)
 
     async def own_shard(self):
         [shard] = (await self.journal.claim("owner", "127.0.0.1:1")).shards
@@ -386,7 +380,7 @@ async def test_a_command_that_predates_the_journal_cannot_restore_coordinated_to
         data=cluster.manifests()[0].read_bytes(),
     )
     async with cluster.session() as session:
-        with pytest.raises(PreconditionError, match="upgrade the aquifer command"):
+        with pytest.raises(PreconditionError, match="the aquifer command of this release"):
             await restore.run(session.metadata, dry_run=False)
 
 

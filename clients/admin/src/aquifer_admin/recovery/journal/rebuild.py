@@ -1,13 +1,12 @@
 """Rebuilds the journal: reads the mirror, WAL files and segments, replays each partition, and writes a new generation."""
 
 import sqlite3
-import time
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain, groupby, islice, takewhile
+from itertools import chain, groupby, islice
 from typing import Final
 
 from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
@@ -15,9 +14,9 @@ from aquifer_core.cluster_metadata.hand_over import latest_logs
 from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
-from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
+from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, offset_of, split_entries
+from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, split_entries
 from aquifer_core.journal.logs import LogKey, log_key, split_key, wal_namespace
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.journal.shards import name_in_shard
@@ -32,20 +31,15 @@ from aquifer_admin.output.progress import Progress
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.file_listing import FileListing
-from aquifer_admin.recovery.journal.holes import (
-    Passed,
-    entries_within,
-    find_passed,
-    fits,
-    review_attempt,
-    split_at_log_start,
-)
+from aquifer_admin.recovery.journal.holes import entries_within, fits, review_attempt
+from aquifer_admin.recovery.journal.log_sources import LogSources
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
-from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
+from aquifer_admin.recovery.journal.replay import Evidence
 from aquifer_admin.recovery.journal.shards import LogShards
 from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.stale import StaleBatches, Verdict
-from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers, with_awaited
+from aquifer_admin.recovery.journal.takeover import take_over
+from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
 from aquifer_admin.recovery.journal.writer import GenerationWriter
 from aquifer_admin.recovery.rebuild_plan import partition_key
@@ -144,7 +138,6 @@ class _Rebuild:
         )
         self._lacking: defaultdict[LogKey, list[PlannedSegment]] = defaultdict(list)
         self._trimmed_offsets: dict[LogKey, int] = {}
-        """Below these offsets, a mirror without damage lacks only what it has let go of."""
         self._known = {
             _key_of(log.topic_id, log.partition): log.shard for log in restore.result.known_logs
         }
@@ -215,7 +208,7 @@ class _Rebuild:
         self._take_lacking(lacking)
         await self._name_topics()
         # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
-        for name in sorted({self._name(key) for key in self._logs if self._gaps(key)}):
+        for name in sorted({self._name(key) for key in self._logs if self._sources(key).gaps()}):
             self._take_segments(await list_segments(name))
         for shard in sorted(set(map(shards.shard_of, self._segments))):
             if shards.generation_of(shard).is_empty:
@@ -377,88 +370,32 @@ class _Rebuild:
         stored = (self._files[file].created_ms for file in self._files_of(key))
         return max(chain(copied, stored), default=0)
 
-    def _tiered(self, key: LogKey) -> TieredPart:
-        segments, start_offset = self._segments.get(key, []), self._logs[key].start_offset
-
-        def has_journal(offsets: range) -> bool:
-            if any(
-                segment.rewrite.erased_after and segment.end_offset >= offsets.start
-                for segment in segments
-            ):
-                return False  # The journal has values whose tombstones are gone.
-            reached = offsets.start
-            for entry in self._spool.entries(key, reached):
-                batch = batch_of(entry)
-                is_stored = entry[0] != Kind.BATCH or coordinates_of(batch).file in self._files
-                if batch.base_offset > reached or not is_stored or reached >= offsets.stop:
-                    break
-                reached = batch.next_offset
-            return reached >= offsets.stop
-
-        def has_any(offsets: range) -> bool:
-            entries = self._spool.entries(key, offsets.start)
-            within = takewhile(lambda entry: offset_of(entry) < offsets.stop, entries)
-            batches = (batch_of(entry) for entry in within if entry[0] == Kind.BATCH)
-            is_mirrored = any(coordinates_of(batch).file in self._files for batch in batches)
-            return is_mirrored or self._has_unmirrored(key, offsets)
-
-        return with_awaited(segments, self._lacking[key], start_offset, has_journal, has_any)
-
-    def _has_unmirrored(self, key: LogKey, offsets: range) -> bool:
-        """Whether the mirror has lost offsets of a segment without data, and a WAL file has an undecided batch from that segment's time."""
-        first = max(offsets.start, self._trimmed_offsets.get(key, 0))
-        holes = self._spool.gaps(key, first, offsets.stop)
-        if not holes or holes[0].start >= offsets.stop:
-            return False
-        known = [*self._segments.get(key, ()), *(each.metadata for each in self._lacking[key])]
-        after_ms, until_ms = (
-            max((each.max_timestamp_ms for each in known if each.end_offset < end), default=-1)
-            for end in (offsets.start, offsets.stop)
+    def _sources(self, key: LogKey) -> LogSources:
+        return LogSources(
+            key=key,
+            evidence=self._logs[key],
+            segments=self._segments.get(key, []),
+            lacking=self._lacking[key],
+            spool=self._spool,
+            files=self._files,
+            trimmed_offset=self._trimmed_offsets.get(key, 0),
+            has_start=key in self._with_start,
         )
-        stored = (RecordBatch(each.placeholder) for each in self._spool.undecided(key))
-        return any(after_ms < batch.max_timestamp_ms <= until_ms for batch in stored)
-
-    def _passed(self, key: LogKey) -> list[Passed]:
-        return find_passed(self._spool.undecided(key), self._spool.entries(key))
-
-    def _gaps(self, key: LogKey) -> list[range]:
-        return self._spool.gaps(key, self._tiered(key).released_offset, self._logs[key].end_offset)
-
-    def _kept_offset(self, key: LogKey, tiered: TieredPart) -> int | None:
-        """Finds the unreleased batches that lead up to the log start without a loss."""
-        first, reached = None, max(tiered.end_offset, self._logs[key].released_offset)
-        if reached >= tiered.start_offset:
-            return None
-        for entry in self._spool.entries(key, reached):
-            batch = batch_of(entry)
-            if batch.base_offset >= tiered.start_offset:
-                break
-            if first is None or batch.base_offset != reached:
-                first = batch.base_offset
-            if entry[0] == Kind.BATCH and coordinates_of(batch).file not in self._files:
-                first = None
-            reached = batch.next_offset
-        return first if reached >= tiered.start_offset else None
 
     async def _read_tiered_state(self, key: LogKey) -> tuple[TieredPart, ProducerState]:
-        if self._database is not None and (gaps := self._gaps(key)):
+        log = self._sources(key)
+        if self._database is not None and (gaps := log.gaps()):
             await self._fill(self._database, key, gaps)
-        tiered = self._tiered(key)
-        if key not in self._with_start and tiered.last is not None:
-            # The log's start is not recorded, so its first segment defines it.
-            stored = chain(
-                self._segments.get(key, ()), (planned.metadata for planned in self._lacking[key])
-            )
-            first = min(segment.start_offset for segment in stored)
-            tiered.start_offset = max(tiered.start_offset, first)
-            tiered.gaps = without(tiered.gaps, [range(first)])
-        tiered.kept_offset = self._kept_offset(key, tiered)
-        if tiered.last is not None and tiered.end_offset >= tiered.released_offset:
-            try:
-                return tiered, await read_producers(self._storage, tiered.last)
-            except (CorruptDataError, RemoteResourceNotFoundError) as error:
-                self._note_damage(key, f"its producers are unknown: {error.message}")
-        return tiered, ProducerState()
+        tiered, producers, damage = log.bounded(log.tiered()), ProducerState(), ""
+        try:
+            producers = await read_producers(self._storage, tiered)
+        except (CorruptDataError, RemoteResourceNotFoundError) as error:
+            damage = f"its producers are unknown: {error.message}"
+        if earlier := await take_over(self._storage, self._wal, log, tiered, producers):
+            return earlier
+        if damage:
+            self._note_damage(key, damage)
+        return tiered, producers
 
     async def _fill(self, database: JournalStore, key: LogKey, gaps: Sequence[range]) -> None:
         """Fills gaps from the database's journal chunks. Even those of an old backup are valid.
@@ -479,7 +416,9 @@ class _Rebuild:
                         self._spool.add_entries(0, ((key, entry) for entry in new))
                 offset = chunks[-1].end_offset
         if attempted:
-            passed = [each for each in self._passed(key) if each.end_offset > gaps[0].start]
+            passed = [
+                each for each in self._sources(key).passed() if each.end_offset > gaps[0].start
+            ]
             kept, self._logs[key].uncertain_from = review_attempt(
                 attempted, passed, self._spool.entries(key)
             )
@@ -493,15 +432,7 @@ class _Rebuild:
         writer: GenerationWriter | None,
         verdicts: Mapping[Coordinates, Verdict],
     ) -> None:
-        log = LogReplay(self._logs[key], tiered, producers, self._files)
-        now_ms = time.time_ns() // 1_000_000
-        holes = self._spool.gaps(key, tiered.end_offset, 0)
-        passed = self._passed(key) if holes else []
-        placement = split_at_log_start(passed, holes, tiered.start_offset)
-        entries = chain(
-            log.mirrored(self._spool.entries(key, tiered.end_offset), placement),
-            log.unmirrored(self._spool.undecided(key), now_ms, verdicts, self._spool.notices(key)),
-        )
+        log, entries = self._sources(key).replay(tiered, producers, verdicts)
         if writer is None:
             deque(entries, maxlen=0)
         else:

@@ -122,13 +122,15 @@ def _last_epoch_and_offset(segment: Segment) -> tuple[int, int]:
     return max(segment.segment_leader_epochs, default=-1), segment.end_offset
 
 
-async def read_producers(storage: Storage, segment: Segment) -> ProducerState:
-    """The producers as of a segment's end.
+async def read_producers(storage: Storage, part: TieredPart) -> ProducerState:
+    """The producers where the journal takes over; none if no segment reaches that far.
 
     Raises:
         RemoteResourceNotFoundError: The segment or its snapshot does not exist.
         CorruptDataError: It is corrupt.
     """
+    if (segment := part.last) is None or part.end_offset < part.released_offset:
+        return ProducerState()
     pieces = await storage.fetch_index(
         metadata=segment, index_type=segment_pb2.INDEX_TYPE_PRODUCER_SNAPSHOT
     )
