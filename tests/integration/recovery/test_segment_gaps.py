@@ -2,7 +2,6 @@
 
 import builders
 import pytest
-from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.formats.batches.record_batch import patch_max_timestamp_and_type
 from aquifer_core.journal.entries import batch_of
 from aquifer_core.journal.placeholder import coordinates_of
@@ -60,6 +59,18 @@ def of_producer(count, producer=1, **options):
     return [client_batch(producer=producer, sequence=each, **options) for each in range(count)]
 
 
+def transaction(batches):
+    return of_producer(batches, producer=2, transactional=True)
+
+
+def commit(offset):
+    return marker(offset, 2, commit=True)
+
+
+def abort(offset):
+    return marker(offset, 2, commit=False)
+
+
 def with_append_time(entry):
     data = bytearray(entry)
     patch_max_timestamp_and_type(data, 1, 7000)
@@ -82,15 +93,15 @@ async def test_the_later_segment_keeps_its_order_times_and_markers(cluster, lost
     entries = await written(
         lost,
         *before,
+        *transaction(1),
+        commit,
         client_batch(keys=[b"a"]),
-        *of_producer(1, producer=2, transactional=True),
-        lambda offset: marker(offset, 2, commit=True),
         client_batch(keys=[b"b"]),
         last,
     )
-    entries[2], entries[5] = (
+    entries[4], entries[5] = (
         with_append_time(placed(batch_of(entries[other]), offset))
-        for offset, other in ((2, 5), (5, 2))
+        for offset, other in ((4, 5), (5, 4))
     )
     await leave(lost, entries, segments=[range(1), range(2, 7)], mirrored={0})
 
@@ -98,13 +109,21 @@ async def test_the_later_segment_keeps_its_order_times_and_markers(cluster, lost
     assert await cluster.entries(T) == entries[1:]
 
 
-async def test_the_last_batch_of_a_producer_is_appended(cluster, lost):
-    entries = await written(lost, *of_producer(2), *of_producer(1, producer=2))
+async def test_the_last_batch_of_a_producer_keeps_its_offset(cluster, lost):
+    first, second, third = of_producer(3)
+    entries = await written(lost, first, *of_producer(1, producer=2), second, third)
+    await leave(lost, entries, segments=[range(1), range(3, 4)], mirrored={0})
+
+    assert (await rebuilt(cluster))["gaps"] == []
+    assert await cluster.entries(T) == entries[1:]
+
+
+async def test_an_aborted_batch_stays_aborted(cluster, lost):
+    entries = await written(lost, *of_producer(1), *transaction(1), abort)
     await leave(lost, entries, segments=[range(1), range(2, 3)], mirrored={0})
 
-    await rebuilt(cluster, exit_code=1)
-
-    assert await cluster.entries(T) == [entries[2], placed(batch_of(entries[1]), 3, 2 * EPOCH_GAP)]
+    assert (await rebuilt(cluster))["open_transactions"] == 0
+    assert await cluster.entries(T) == entries[1:]
 
 
 async def test_a_deleted_batch_does_not_return(cluster, lost):
@@ -134,15 +153,33 @@ async def test_the_gap_waits_for_a_wal_file(cluster, lost, missing):
     assert await cluster.entries(T) == entries[1:]
 
 
-async def test_a_commit_in_the_later_segment_is_never_turned_into_an_abort(cluster, lost):
-    first, second = of_producer(2)
-    entries = await written(
-        lost,
-        *of_producer(1, producer=2, transactional=True),
-        first,
-        second,
-        lambda offset: marker(offset, 2, commit=True),
-    )
-    await leave(lost, entries, segments=[range(1), range(2, 4)], mirrored={0})
+@pytest.mark.parametrize("end", [4, 5], ids=["in the mirror", "in the later segment"])
+async def test_a_commit_is_never_turned_into_an_abort(cluster, lost, end):
+    begun, continued = transaction(2)
+    entries = await written(lost, begun, *of_producer(2), continued, commit)
+    await leave(lost, entries, segments=[range(1), range(3, end)], mirrored={0, 4})
+    lost.wal_file(coordinates_of(batch_of(entries[1])).file).unlink()
 
-    assert (await rebuilt(cluster, exit_code=1))["untiered_from"] == 4
+    assert (await rebuilt(cluster, exit_code=1))["untiered_from"] == end
+    assert await cluster.entries(T) == entries[end:]
+
+
+async def test_a_late_segment_is_kept_although_another_spans_its_gap(cluster, lost):
+    entries = await written(lost, *of_producer(3))
+    await leave(lost, entries, segments=[range(1, 2)], mirrored={0, 1, 2})
+    await lost.tiered_as(T, [entries[0], entries[2]])
+    assert (await cluster.json("aquifer metadata rebuild"))["retire"] == 1
+
+    lost.record_gap(range(1, 2))
+
+    planned = await cluster.json("aquifer metadata rebuild")
+    assert (planned["retire"], planned["superseded"]) == (0, 1)
+
+
+async def test_a_part_of_the_gap_returns(cluster, lost):
+    entries = await written(lost, *of_producer(4))
+    await leave(lost, entries, segments=[range(1), range(3, 4)], mirrored={0})
+    lost.wal_file(coordinates_of(batch_of(entries[1])).file).unlink()
+
+    assert len((await rebuilt(cluster, exit_code=1))["gaps"]) == 1
+    assert await cluster.entries(T) == entries[2:]

@@ -88,9 +88,13 @@ def test_an_offline_rebuild_has_second_copies_deleted_unless_they_reach_into_a_g
         metadata("a", 0, 4, event_timestamp_ms=2),
         metadata("b", 5, 9, event_timestamp_ms=3),
     ]
-    for accepted, action in (([], Action.RETIRE), ([range(4, 6)], Action.SUPERSEDED)):
-        actions = planned(stored, [], offline=True, accepted=accepted)
-        assert actions == {"older": action, "a": Action.ADD, "b": Action.ADD}
+    expected = {"older": Action.RETIRE, "a": Action.ADD, "b": Action.ADD}
+    assert planned(stored, [], offline=True) == expected
+    interrupted = stored[:1]
+    assert planned(stored, interrupted, offline=True) == expected
+    for kind in ("accepted", "unaccepted"):
+        actions = planned(stored, [], offline=True, **{kind: [range(4, 6)]})
+        assert actions == expected | {"older": Action.SUPERSEDED}
 
 
 def test_the_same_offsets_of_another_lineage_are_kept() -> None:

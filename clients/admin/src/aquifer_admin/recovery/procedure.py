@@ -9,7 +9,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
 
-from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.cluster_metadata.gaps import Gap, without
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.health.findings import Finding
@@ -38,7 +38,7 @@ from aquifer_admin.recovery.rebuild_plan import (
     StoredSegments,
     spooled_plans,
 )
-from aquifer_admin.recovery.rebuilding import AcceptedGaps, Holdings, plan_segments, read_holdings
+from aquifer_admin.recovery.rebuilding import Holdings, RecordedGaps, plan_segments, read_holdings
 from aquifer_admin.recovery.recorded_gaps import revise_gaps
 from aquifer_admin.recovery.segment_writer import write_segments
 from aquifer_admin.services.metadata import Metadata
@@ -67,7 +67,7 @@ class Plan:
     ownership: Mapping[str, Ownership]
     restore: ClusterRestore | None
     metadata_topic: TopicInfo | None
-    accepted: AcceptedGaps
+    gaps: RecordedGaps
     keep_stale: bool = False
 
     @property
@@ -153,7 +153,7 @@ async def plan(
                 offline or brokers or state.outdated or chosen.result.source == "manifest"
             ):
                 restore = chosen
-        accepted = await _accepted_gaps(metadata, restore, state.cluster_id)
+        gaps = await _recorded_gaps(metadata, restore, state.cluster_id)
     return Plan(
         topic=topic,
         offline=offline,
@@ -162,27 +162,25 @@ async def plan(
         ownership=chosen.ownership if chosen else {},
         restore=restore,
         metadata_topic=replaced,
-        accepted=accepted,
+        gaps=gaps,
         keep_stale=keep_stale,
     )
 
 
-async def _accepted_gaps(
+async def _recorded_gaps(
     metadata: Metadata, restore: ClusterRestore | None, cluster_id: str
-) -> AcceptedGaps:
-    """Returns the gaps accepted in the database, or in the manifest for restored coordinated partitions. `cluster_id` is the database's."""
+) -> RecordedGaps:
+    """Returns the gaps in the database. For restored coordinated partitions, the manifest adds its own and says which are accepted. `cluster_id` is the database's."""
     # A new database has no gaps, and a snapshot would make it record a position.
     is_new = restore is not None and restore.result.cluster_id != cluster_id
     recorded = {} if is_new else gaps_by_partition(await metadata.snapshot())
-    accepted = {
-        key: [gap.offsets for gap in gaps if gap.accepted] for key, gaps in recorded.items()
-    }
+    gaps = dict[tuple[str, int], Sequence[Gap]](recorded)
     if restore:
         for log in (*restore.result.known_logs, *restore.result.trashed_logs):
-            accepted[log.topic_id, log.partition] = [
-                gap_from_pb(gap).offsets for gap in log.accepted_gaps
-            ]
-    return accepted
+            key = log.topic_id, log.partition
+            own = (gap for gap in recorded.get(key, ()) if not gap.accepted)
+            gaps[key] = [*map(gap_from_pb, (*log.accepted_gaps, *log.open_gaps)), *own]
+    return gaps
 
 
 async def preview(clients: Clients, planned: Plan, progress: Progress = unobserved) -> Outcome:
@@ -234,7 +232,9 @@ class _Run:
         self._refused: Mapping[str, str] = {}
         self._journal: RebuiltJournal | None = None
         self._findings: Sequence[Finding] = ()
-        self._settled: Settled = planned.accepted
+        self._settled: Settled = {
+            key: [gap.offsets for gap in gaps if gap.accepted] for key, gaps in planned.gaps.items()
+        }
 
     async def require_stopped(self) -> None:
         """Fails if the cluster runs on another database."""
@@ -253,7 +253,7 @@ class _Run:
             self._plan.segments,
             offline=self._plan.offline,
             replaces_topic=replaces_topic,
-            accepted=self._plan.accepted,
+            gaps=self._plan.gaps,
             lineages=self._clients.lineages,
             progress=self._progress,
         )
@@ -277,7 +277,7 @@ class _Run:
                 self._metadata,
                 self._plan.segments,
                 offline=self._plan.offline,
-                accepted=self._plan.accepted,
+                gaps=self._plan.gaps,
                 lineages=self._clients.lineages,
             )
             self._refused = await write_segments(self._metadata, again, self._progress)
@@ -308,7 +308,7 @@ class _Run:
                 restore.without_foreign(stored),
                 offline=True,
                 replaces_topic=True,
-                accepted=self._plan.accepted,
+                gaps=self._plan.gaps,
                 lineages=self._clients.lineages,
             )
             if not self._is_restored:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1.database_service_pb2 import RestoredKafkaTopic
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import (
     CorruptDataError,
@@ -38,8 +39,8 @@ _SEGMENTS_PER_PAGE = 5000
 _PARTITIONS_PER_PAGE = 1000
 _LISTING_S = 24 * 3600.0
 
-AcceptedGaps = Mapping[tuple[str, int], Sequence[range]]
-"""The offsets whose loss an operator has accepted, by topic id and partition."""
+RecordedGaps = Mapping[tuple[str, int], Sequence[Gap]]
+"""The known losses, by topic id and partition."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +102,7 @@ async def plan_segments(
     *,
     offline: bool = False,
     replaces_topic: bool = False,
-    accepted: AcceptedGaps | None = None,
+    gaps: RecordedGaps | None = None,
     lineages: ReadLineages | None = None,
     progress: Progress = unobserved,
 ) -> SpooledLists[PartitionKey, PlannedSegment]:
@@ -138,12 +139,14 @@ async def plan_segments(
             epochs = await lineages(unknown) if unknown else {}
         now_ms = time.time_ns() // 1_000_000
         for key in keys:
+            lost = (gaps or {}).get(key[1:], ())
             plans = plan_partition(
                 stored[key],
                 known.get(key, ()),
                 now_ms,
                 offline=offline,
-                accepted=(accepted or {}).get(key[1:], ()),
+                accepted=[gap.offsets for gap in lost if gap.accepted],
+                unaccepted=[gap.offsets for gap in lost if not gap.accepted],
                 lineage=None if epochs is None else epochs.get(key[1:], ()),
             )
             planned.extend(key, plans)

@@ -121,6 +121,7 @@ def plan_partition(
     *,
     offline: bool = False,
     accepted: Sequence[range] = (),
+    unaccepted: Sequence[range] = (),
     lineage: Sequence[LeaderEpochEntry] | None = None,
 ) -> list[PlannedSegment]:
     """Plans an action for each of the stored segments of one partition, in the order of their start offsets.
@@ -129,7 +130,7 @@ def plan_partition(
         stored: the partition's segments in the store.
         known: the partition's segments in metadata.
         offline: no broker node is running, so the database may be a backup and its rows out of date.
-        accepted: the partition's accepted gaps.
+        accepted, unaccepted: the partition's recorded gaps.
         lineage: the leader's epochs, or empty to rely on those of the segments. With None, no segment is late.
     """
     rows = {row.segment_id.id: row for row in known}
@@ -158,22 +159,26 @@ def plan_partition(
     for segment in sorted(stored, key=_longest_first):
         metadata, segment_id = segment.metadata, segment.metadata.segment_id.id
         row = rows.get(segment_id)
+        is_second_copy = (
+            segment_id in new_ids
+            and not metadata.HasField("rewrite")
+            and (segment_id in copied_again or served.supersedes(metadata))
+        )
+        offsets = [range(metadata.start_offset, metadata.end_offset + 1)]
         if segment_id in late:
             action = Action.LATE
         elif segment_id not in choice.used and segment_id in new_ids:
             action = _action_for_unused(segment, choice, has_row=row is not None)
+        elif is_second_copy and offline and without(offsets, [*accepted, *unaccepted]) == offsets:
+            # Only offline are all the others known to be stored. One that spans a gap lacks the records there.
+            action = Action.RETIRE
         elif row is not None:
             # Metadata retires a finished segment when its replacement is finished, and a running manager completes its own copies.
             action = (
                 Action.KNOWN if segment.missing_keys else _action_for_known(row, now_ms, offline)
             )
-        elif not metadata.HasField("rewrite") and (
-            segment_id in copied_again or served.supersedes(metadata)
-        ):
-            # Only offline are all the others known to be stored. One that spans a gap lacks the records there.
-            offsets = [range(metadata.start_offset, metadata.end_offset + 1)]
-            is_spare = offline and without(offsets, accepted) == offsets
-            action = Action.RETIRE if is_spare else Action.SUPERSEDED
+        elif is_second_copy:
+            action = Action.SUPERSEDED
         else:
             action = Action.ADD
         if action in (Action.ADD, Action.FINISH):

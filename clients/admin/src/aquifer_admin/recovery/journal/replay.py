@@ -351,12 +351,10 @@ class LogReplay:
         return is_admitted
 
     def _placed(self, stored: Undecided, leader_epoch: int) -> bytes:
-        placeholder = bytearray(stored.placeholder)
-        patch_header(placeholder, 0, self.end_offset, leader_epoch)
         is_set = self._evidence.log_append_time
-        if self._has_append_time if is_set is None else is_set:
-            patch_max_timestamp_and_type(placeholder, 0, stored.time_ms)
-        return bytes((Kind.BATCH,)) + placeholder
+        is_stamped = self._has_append_time if is_set is None else is_set
+        time_ms = stored.time_ms if is_stamped else None
+        return placed_entry(stored.placeholder, self.end_offset, leader_epoch, time_ms)
 
     def _append(self, entry: bytes) -> None:
         batch = batch_of(entry)
@@ -384,3 +382,14 @@ class LogReplay:
         elif not any(batch.last_offset in gap for gap in accepted):
             self._missing_files.setdefault(file, batch.base_offset)
             self.unreadable.append(range(batch.base_offset, batch.next_offset))
+
+
+def placed_entry(
+    placeholder: bytes, offset: int, leader_epoch: int, append_time_ms: int | None
+) -> bytes:
+    """Returns the journal entry that puts a stored batch at an offset."""
+    placed = bytearray(placeholder)
+    patch_header(placed, 0, offset, leader_epoch)
+    if append_time_ms is not None:
+        patch_max_timestamp_and_type(placed, 0, append_time_ms)
+    return bytes((Kind.BATCH,)) + placed

@@ -5,22 +5,15 @@ tell the offsets that the mirror has lost.
 """
 
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Container, Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing, suppress
 from copy import deepcopy
-from typing import Final
+from typing import Final, NamedTuple, Self
 
 from aquifer_core.cluster_metadata.gaps import merged, without
-from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.control_records import ControlRecordType, marker_of
-from aquifer_core.formats.batches.record_batch import (
-    RecordBatch,
-    TimestampType,
-    iter_batches,
-    patch_header,
-    patch_max_timestamp_and_type,
-)
+from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType, iter_batches
 from aquifer_core.journal.entries import Kind, Marker, batch_of, offset_of
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.placeholder import (
@@ -33,6 +26,7 @@ from aquifer_core.producers.state import ProducerState
 
 from aquifer_admin.recovery.clients import StoredFiles
 from aquifer_admin.recovery.journal.log_sources import LogSources
+from aquifer_admin.recovery.journal.replay import placed_entry
 from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers
 from aquifer_admin.services.storage import Storage
@@ -56,18 +50,81 @@ async def take_over(
             before = await read_producers(storage, earlier)
         except (CorruptDataError, RemoteResourceNotFoundError):
             continue
+        _place_remembered(log, gap, producers)
         held = _offsets_of(_later_segments(log, gap.start))
         entries = log.spool.entries(log.key, gap.start)
-        gained = _gained_offsets(
-            log.replay(earlier, deepcopy(before))[1],
-            log.replay(usual, deepcopy(producers))[1],
-            [entry for entry in entries if any(offset_of(entry) in each for each in held)],
-            log.files,
-        )
-        # Without the producers before the gap, a batch that fits nowhere in it may be a deleted one.
-        if gained and (earlier.end_offset == gap.start or max(gained) < usual.end_offset):
+        tiered = {entry for entry in entries if any(offset_of(entry) in each for each in held)}
+        result = _Result.of(log, earlier, before, usual.end_offset)
+        if result.improves_on(_Result.of(log, usual, producers, usual.end_offset), tiered):
             return earlier, before
     return None
+
+
+class _Result(NamedTuple):
+    """What a replay makes of a log. Its *tail* follows the last segment.
+
+    Attributes:
+        head: The entries before the tail.
+        batches: The readable batches of the tail.
+        outcomes: The markers of the tail, by producer id and whether they commit.
+        undecided: The producers whose transactions stay open, each with its first offset.
+    """
+
+    head: set[bytes]
+    batches: list[Coordinates]
+    outcomes: list[tuple[int, bool]]
+    undecided: set[tuple[int, int]]
+
+    @classmethod
+    def of(cls, log: LogSources, part: TieredPart, producers: ProducerState, tail: int) -> Self:
+        replay, entries = log.replay(part, deepcopy(producers))
+        result = cls(set(), [], [], set())
+        for entry in entries:
+            is_batch = entry[0] == Kind.BATCH
+            if is_batch and coordinates_of(batch_of(entry)).file not in log.files:
+                continue
+            if offset_of(entry) < tail:
+                result.head.add(entry)
+            elif is_batch:
+                result.batches.append(coordinates_of(batch_of(entry)))
+            else:
+                marker = Marker.decode(entry)
+                result.outcomes.append((marker.producer_id, marker.commit))
+        result.undecided.update(replay.producers.open_transactions())
+        return result
+
+    def improves_on(self, usual: Self, tiered: set[bytes]) -> bool:
+        """Whether it has batches in a gap, and changes nothing else. `tiered` are the entries of the segments after the gap.
+
+        A hole may hide the abort of a transaction, so a replay across it can turn a commit into an abort, or leave the outcome open.
+        """
+        filled = {coordinates_of(batch_of(e)) for e in self.head - tiered if e[0] == Kind.BATCH}
+        return (
+            bool(filled)
+            and tiered <= self.head
+            and self.batches == [batch for batch in usual.batches if batch not in filled]
+            and self.outcomes == usual.outcomes
+            and self.undecided <= usual.undecided
+        )
+
+
+def _place_remembered(log: LogSources, gap: range, producers: ProducerState) -> None:
+    """Adds the entries of a gap's batches whose offsets the last segment remembers. No later batch may prove that they were committed."""
+    for stored in list(log.spool.undecided(log.key)):
+        batch = RecordBatch(stored.placeholder)
+        producer = producers.peek(batch.producer_id)
+        sequences = batch.base_sequence, batch.last_sequence
+        known = producer.find_duplicate(batch.producer_epoch, *sequences) if producer else None
+        if known is None or known.first_offset not in gap:
+            continue
+        following = batch_of(next(log.spool.entries(log.key, known.first_offset)))
+        if following.base_offset > known.last_offset:
+            is_set = log.evidence.log_append_time
+            is_stamped = _has_append_time(following) if is_set is None else is_set
+            time_ms = stored.time_ms if is_stamped else None
+            epoch = following.partition_leader_epoch
+            entry = placed_entry(stored.placeholder, known.first_offset, epoch, time_ms)
+            log.spool.add_entries(0, [(log.key, entry)])
 
 
 def _later_segments(log: LogSources, offset: int) -> list[Segment]:
@@ -109,29 +166,6 @@ async def _restore_entries(
                     spool.add_entries(0, [(key, entry)])
 
 
-def _gained_offsets(
-    earlier: Iterable[bytes],
-    usual: Iterable[bytes],
-    tiered: Iterable[bytes],
-    files: Container[WalFileId],
-) -> list[int]:
-    """Returns where a replay that begins before a gap puts the readable batches that the usual one lacks; none if it takes anything away.
-
-    `tiered` are the entries of the segments after the gap. A replay changes one if a hole may hide the abort of a transaction.
-    """
-
-    def readable(entries: Iterable[bytes]) -> dict[Coordinates, int]:
-        batches = (batch_of(entry) for entry in entries if entry[0] == Kind.BATCH)
-        placed = ((coordinates_of(batch), batch.base_offset) for batch in batches)
-        return {where: offset for where, offset in placed if where.file in files}
-
-    replayed, kept = set(earlier), set(tiered)
-    has, had = readable(replayed - kept), readable(usual)
-    if not (kept <= replayed and had.keys() <= has.keys()):
-        return []
-    return [offset for where, offset in has.items() if where not in had]
-
-
 async def _read_batches(
     storage: Storage, segments: Sequence[Segment], offsets: range
 ) -> AsyncGenerator[RecordBatch, None]:
@@ -157,6 +191,10 @@ def _likeness(batch: RecordBatch) -> tuple[int, ...]:
     return *producer, batch.base_timestamp_ms, logical_size(batch)
 
 
+def _has_append_time(batch: RecordBatch) -> bool:
+    return batch.timestamp_type is TimestampType.LOG_APPEND_TIME
+
+
 def _marker(batch: RecordBatch) -> bytes | None:
     if (marker := marker_of(batch)) is None:
         return None
@@ -173,16 +211,14 @@ def _marker(batch: RecordBatch) -> bytes | None:
 
 async def _take(wal: StoredFiles, placeholders: list[bytes], batch: RecordBatch) -> bytes | None:
     """Removes the placeholder whose stored bytes yield exactly this batch, and returns its entry."""
+    time_ms = batch.max_timestamp_ms if _has_append_time(batch) else None
     for placeholder in placeholders:
-        placed, served = bytearray(placeholder), bytearray()
-        patch_header(placed, 0, batch.base_offset, batch.partition_leader_epoch)
-        if batch.timestamp_type is TimestampType.LOG_APPEND_TIME:
-            patch_max_timestamp_and_type(placed, 0, batch.max_timestamp_ms)
-        where = coordinates_of(RecordBatch(placeholder))
+        entry = placed_entry(placeholder, batch.base_offset, batch.partition_leader_epoch, time_ms)
+        where, served = coordinates_of(batch_of(entry)), bytearray()
         with suppress(CorruptDataError, RemoteResourceNotFoundError):
             data = await wal.read(where.file, where.position, where.size_bytes)
-            append_materialised(served, RecordBatch(bytes(placed)), data)
+            append_materialised(served, batch_of(entry), data)
         if served == batch.data:
             placeholders.remove(placeholder)
-            return bytes((Kind.BATCH,)) + placed
+            return entry
     return None

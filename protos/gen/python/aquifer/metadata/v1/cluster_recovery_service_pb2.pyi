@@ -521,6 +521,7 @@ class KnownLog(_message.Message):
     DECISIONS_FIELD_NUMBER: _builtins.int
     IS_COMPACTED_FIELD_NUMBER: _builtins.int
     SHARD_FIELD_NUMBER: _builtins.int
+    OPEN_GAPS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id."""
     partition: _builtins.int
@@ -545,6 +546,10 @@ class KnownLog(_message.Message):
     def decisions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Decision]:
         """Decided transactions whose markers the log may lack."""
 
+    @_builtins.property
+    def open_gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
+        """The other recorded losses."""
+
     def __init__(
         self,
         *,
@@ -558,10 +563,11 @@ class KnownLog(_message.Message):
         decisions: _abc.Iterable[Global___Decision] | None = ...,
         is_compacted: _builtins.bool = ...,
         shard: _builtins.int = ...,
+        open_gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gaps", b"accepted_gaps", "decisions", b"decisions", "end_offset", b"end_offset", "is_compacted", b"is_compacted", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "shard", b"shard", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gaps", b"accepted_gaps", "decisions", b"decisions", "end_offset", b"end_offset", "is_compacted", b"is_compacted", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "open_gaps", b"open_gaps", "partition", b"partition", "shard", b"shard", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

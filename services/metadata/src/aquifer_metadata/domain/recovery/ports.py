@@ -56,6 +56,7 @@ class KnownLog:
     end_offset: int
     timestamp_type: str
     accepted_gaps: Sequence[Mapping[str, int]] = ()
+    open_gaps: Sequence[Mapping[str, int]] = ()
     decisions: Sequence[Decision] = ()
     is_compacted: bool = False
     shard: int = 0

@@ -4,7 +4,6 @@ import uuid
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
-from operator import attrgetter
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.gaps import Gap
@@ -65,13 +64,13 @@ def known_logs(
     """
     topics = stored.topics if stored else ()
     written = {(t.topic_id, info.partition): info for t in topics for info in t.partitions}
-    decided, accepted = defaultdict(list), defaultdict(list)
+    decided, recorded = defaultdict(list), defaultdict(list)
     for stored_decision in decisions:
         for topic_id, _, number in stored_decision.partitions:
             decided[topic_id, number].append(stored_decision.decision)
     for key, of_topic in gaps.items():
-        for gap in filter(attrgetter("accepted"), of_topic):
-            accepted[key, gap.partition].append(gap._asdict())
+        for gap in of_topic:
+            recorded[key, gap.partition, gap.accepted].append(gap._asdict())
     logs = []
     # A topic that is only reserved gets its logs when it is created, since it may still receive segments.
     trashed = (kept.as_topic() for kept in newest.trash if kept.restored_from is None)
@@ -94,7 +93,8 @@ def known_logs(
                     log_start_offset=max(start or 0 for start in starts),
                     end_offset=old.end_offset if old else 0,
                     timestamp_type=topic.configs.get("message.timestamp.type", "").strip(),
-                    accepted_gaps=accepted[topic.topic_id, partition.partition],
+                    accepted_gaps=recorded[topic.topic_id, partition.partition, True],
+                    open_gaps=recorded[topic.topic_id, partition.partition, False],
                     decisions=decided[topic_id, partition.partition],
                     is_compacted=is_compacted_remotely(topic.configs),
                     shard=partition.shard,
