@@ -83,7 +83,7 @@ _OVERTAKEN = (
     Column(key="overtaken", header="OFFSETS", wraps=True),
     Column(key="overwriting", header="UNDO LATER WRITES", wraps=True, bad=bool),
 )
-_OVERTAKEN_CAPTION = "They follow records that were written later, and may never have been acknowledged. Where they undo later writes, read them, and write or erase those keys again."
+_OVERTAKEN_CAPTION = "They follow records that were written later, and may never have been acknowledged. They may also be those of a gap, which consumers get twice if its segment returns after brokers have run. Where they undo later writes, read them, and write or erase those keys again."
 _DAMAGE = (ERROR,)
 _DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or go on and accept the loss with `aquifer scrub --accept-loss TOPIC`."
 _CLUSTER = (
