@@ -7,7 +7,7 @@ from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import validate_crc
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.segment import IndexType
-from aquifer_storage.domain.trash import parts
+from aquifer_storage.domain.trash import parts, segment_reads
 from aquifer_storage.domain.trash.parts import Part, _cut
 
 LOG = b"".join(
@@ -48,7 +48,7 @@ async def test_a_cut_can_lie_in_records_or_in_an_accepted_gap(end_offset):
 async def test_a_cut_drops_final_records_and_keeps_markers(
     monkeypatch, read_bytes, final, expected
 ):
-    monkeypatch.setattr(parts, "_READ_BYTES", read_bytes)
+    monkeypatch.setattr(segment_reads, "_READ_BYTES", read_bytes)
 
     batches = await cut(8, final)
 

@@ -24,3 +24,8 @@ def filler(offsets: range, leader_epoch: int) -> RecordBatch:
             is_control=True,
         )
     )
+
+
+def is_filler(batch: RecordBatch) -> bool:
+    """Whether a batch stands for lost records. Every real marker has a producer."""
+    return batch.is_control and batch.producer_id < 0

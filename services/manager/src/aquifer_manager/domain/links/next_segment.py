@@ -12,7 +12,7 @@ from aquifer_core.formats.batches.control_records import (
     encode_end_txn_batch,
     marker_of,
 )
-from aquifer_core.formats.batches.filler import filler
+from aquifer_core.formats.batches.filler import filler, is_filler
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
@@ -228,7 +228,7 @@ def may_be_same_batch(ours: RecordBatch, theirs: RecordBatch) -> bool:
 
     Either side may have compacted the batch, or dropped it. A filler stands for batches that are gone.
     """
-    if any(batch.is_control and batch.producer_id < 0 for batch in (ours, theirs)):
+    if is_filler(ours) or is_filler(theirs):
         return True
     if ours.last_offset < theirs.base_offset or theirs.last_offset < ours.base_offset:
         return True

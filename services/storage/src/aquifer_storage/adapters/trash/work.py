@@ -28,6 +28,7 @@ from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 from aquifer_storage.domain.trash.parts import Part, copy_parts, find_outcomes
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore, failure
+from aquifer_storage.domain.trash.spare_batches import find_spare_batches, overlaps_among
 
 _COPY_ROUNDS: Final = 3
 _SEGMENTS_PER_REQUEST: Final = 200
@@ -177,12 +178,13 @@ class _Restoring:
     async def _corrected(
         self, wanted: Restoration, number: int, stored: Sequence[segment_pb2.StoredSegment]
     ) -> list[segment_pb2.StoredSegment]:
-        """Replaces segments with copies that lack the finally deleted records, and that know the outcomes of the log's last transactions."""
-        storage, kept = self._work.storage, []
+        """Replaces segments with copies that lack the finally deleted records, know the outcomes of the log's last transactions, and have the batches that only an overlapping segment had."""
+        storage, kept, replaced = self._work.storage, [], []
         source = TopicIdPartition(wanted.topic_id, wanted.topic, number)
-        end_offset = max(each.metadata.end_offset for each in stored)
-        for each in stored:
-            segment, outcomes = convert.segment_metadata_from_pb(each.metadata), {}
+        segments = [convert.segment_metadata_from_pb(each.metadata) for each in stored]
+        end_offset, overlaps = max(each.end_offset for each in segments), overlaps_among(segments)
+        for each, segment in zip(stored, segments, strict=True):
+            outcomes = {}
             if segment.end_offset == end_offset:
                 listed = await self._segments(source)
                 later = (convert.segment_metadata_from_pb(e) for e in listed if e.state == FINISHED)
@@ -190,15 +192,20 @@ class _Restoring:
             if unknown := [first for first, commits in outcomes.items() if commits is None]:
                 self._fail(number, range(min(unknown), end_offset + 1), _UNDECIDED)
             has_final = self._has_final_part(number, segment.start_offset, segment.end_offset)
-            copies, has_outcome = [], len(unknown) < len(outcomes)
-            if has_outcome or (has_final and await self._work.restore.is_linked(segment)):
+            spares = await find_spare_batches(
+                storage, segment, overlaps.get(segment.segment_id, ())
+            )
+            copies, gains = [], bool(spares) or len(unknown) < len(outcomes)
+            if gains or (has_final and await self._work.restore.is_linked(segment)):
                 final = _final(self._starts.get(number)) if has_final else ()
-                part = Part(segment, segment.end_offset, final, outcomes)
+                part = Part(segment, segment.end_offset, final, outcomes, spares)
                 copies = (await self._collect(copy_parts(storage, wanted, [part])))[number]
             if copies:
-                await storage.delete_segment(segment)
-                self._replaced.add(segment.segment_id.id)
+                replaced.append(segment)
             kept += copies or [each]
+        for segment in replaced:
+            await storage.delete_segment(segment)
+            self._replaced.add(segment.segment_id.id)
         return kept
 
     async def _erase_replaced(self, wanted: Restoration) -> None:

@@ -8,9 +8,9 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
-from aquifer_core.errors import CorruptDataError, ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.filler import filler
-from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
+from aquifer_core.formats.batches.record_batch import RecordBatch, validate_crc
 from aquifer_core.formats.compaction.batch_filter import cut_batch
 from aquifer_core.formats.indexes.builder import IndexBuilder
 from aquifer_core.formats.indexes.transaction_index import (
@@ -32,19 +32,26 @@ from aquifer_core.segment import IndexType, LogSegmentData, RemoteLogSegmentMeta
 
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.restore import Restoration, failure
+from aquifer_storage.domain.trash.segment_reads import read_batches, read_index
+from aquifer_storage.domain.trash.spare_batches import SpareBatch
 
 _INDEX_INTERVAL_BYTES: Final = 4096
-_READ_BYTES: Final = 2 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A segment up to an offset, without the records whose deletion is final. `outcomes` is a result of `find_outcomes`."""
+    """A segment up to an offset, without the records whose deletion is final.
+
+    Attributes:
+        outcomes: A result of `find_outcomes`.
+        spares: A result of `find_spare_batches`.
+    """
 
     source: RemoteLogSegmentMetadata
     end_offset: int
     final: Sequence[range] = ()
     outcomes: Mapping[int, bool | None] = field(default_factory=dict)
+    spares: Mapping[int, SpareBatch] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +106,7 @@ async def find_outcomes(
     """
     outcomes: dict[int, bool | None] = {}
     with suppress(CorruptDataError, RemoteResourceNotFoundError):
-        snapshot = await _index(storage, last, IndexType.PRODUCER_SNAPSHOT)
+        snapshot = await read_index(storage, last, IndexType.PRODUCER_SNAPSHOT)
         undecided = open_at_end(snapshot, last.end_offset).undecided if snapshot else ()
         outcomes = dict.fromkeys(each.first_offset for each in undecided)
         reached = last.end_offset
@@ -108,10 +115,10 @@ async def find_outcomes(
                 break
             if segment.end_offset <= reached:
                 continue
-            if not (snapshot := await _index(storage, segment, IndexType.PRODUCER_SNAPSHOT)):
+            if not (snapshot := await read_index(storage, segment, IndexType.PRODUCER_SNAPSHOT)):
                 break
             reached, state = segment.end_offset, open_at_end(snapshot, segment.end_offset)
-            ended = decode_entries(await _index(storage, segment, IndexType.TRANSACTION) or b"")
+            ended = decode_entries(await read_index(storage, segment, IndexType.TRANSACTION) or b"")
             aborted = {each.first_offset for each in (*ended, *state.aborted)}
             still_open = {each.first_offset for each in state.undecided} - aborted
             for first in (e for e in outcomes if outcomes[e] is None and e not in still_open):
@@ -130,8 +137,8 @@ async def _copy(
             size_bytes += batch.size_bytes
     if not size_bytes:
         return None
-    aborted = list(decode_entries(await _index(storage, source, IndexType.TRANSACTION) or b""))
-    snapshot = await _index(storage, source, IndexType.PRODUCER_SNAPSHOT)
+    aborted = list(decode_entries(await read_index(storage, source, IndexType.TRANSACTION) or b""))
+    snapshot = await read_index(storage, source, IndexType.PRODUCER_SNAPSHOT)
     indexed = [entry for entry in aborted if entry.last_offset <= end_offset]
     if end_offset < source.end_offset or part.outcomes:
         later = open_at_end(snapshot, source.end_offset) if snapshot else OpenAtEnd()
@@ -174,19 +181,15 @@ async def _copy(
 
 async def _cut(storage: RemoteStorageManager, part: Part) -> AsyncIterator[list[RecordBatch]]:
     """Yields a part's batches, some at a time. The last one ends at the part's last offset."""
-    rest, last, source = b"", list[RecordBatch](), part.source
-    for start in range(0, source.segment_size_bytes, _READ_BYTES):
-        end = min(start + _READ_BYTES, source.segment_size_bytes)
-        async with closing(storage.fetch_log_segment(source, start, end - 1)) as read:
-            data = b"".join([rest, *[piece async for piece in read]])
-        found = list(iter_batches(data))
-        rest = data[sum(batch.size_bytes for batch in found) :]
-        batches = last + [batch for batch in found if batch.base_offset <= part.end_offset]
+    last: list[RecordBatch] = []
+    async for found in read_batches(storage, part.source, part.end_offset):
+        batches = last + [
+            await spare.read(storage) if (spare := part.spares.get(batch.base_offset)) else batch
+            for batch in found
+        ]
         last = batches[-1:]
         if kept := await asyncio.to_thread(_without_final, batches[:-1], part):
             yield kept
-        if found and found[-1].last_offset >= part.end_offset:
-            break
     for batch in last:
         if not batch.is_control:
             yield [await asyncio.to_thread(_cut_batch, batch, part.end_offset, part)]
@@ -225,14 +228,3 @@ def _open_at(
         producers.apply_records(entry.producer_id, 0, 0, first, -1, is_transactional=True)
     outcomes = {entry.first_offset: False for entry in aborted if entry in begun}
     return add_outcomes(producers.to_snapshot(), outcomes) if outcomes else producers.to_snapshot()
-
-
-async def _index(
-    storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata, kind: IndexType
-) -> bytes | None:
-    try:
-        return await storage.fetch_index(segment, kind)
-    except RemoteResourceNotFoundError as error:
-        if error.reason is not ErrorReason.INDEX_NOT_FOUND:
-            raise
-        return None
