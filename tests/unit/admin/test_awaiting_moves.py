@@ -4,6 +4,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from aquifer_admin.cluster.lookup import no_such_broker
 from aquifer_admin.moves import execution
 from aquifer_admin.moves.progress import MoveInProgress
 
@@ -24,3 +25,11 @@ async def test_a_move_that_comes_no_closer_is_given_up(monkeypatch, sizes, is_gi
     session = SimpleNamespace(metadata=AsyncMock())
     left = await execution.await_moves(session, [polls[0][0].name], lambda _: None)
     assert ["no closer" in move.blocked_by for move in left] == [True] * is_given_up
+
+
+@pytest.mark.parametrize(
+    ("registered", "hint"),
+    [([3, 1], "the brokers are [1, 3]"), ([], "none is, so start the brokers")],
+)
+def test_an_unknown_broker_is_refused_with_a_remedy(registered, hint):
+    assert no_such_broker(2, registered).message == f"broker 2 is not registered; {hint}"

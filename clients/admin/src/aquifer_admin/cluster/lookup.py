@@ -10,7 +10,7 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.topic import is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.escaping import shell_arguments, shortened
 
 from aquifer_admin.services.metadata import IN_TRASH, Metadata, Snapshot
 
@@ -22,6 +22,17 @@ _MAX_CONCURRENT_CALLS = 16
 def has_broker_nodes(snapshot: Snapshot) -> bool:
     """Whether a broker node has ever registered. The list of brokers is not enough, because a stateless one leaves it when it stops."""
     return bool(snapshot.brokers or snapshot.topics or snapshot.removed_broker_epoch)
+
+
+def no_such_broker(broker_id: int, registered: Iterable[int]) -> RemoteResourceNotFoundError:
+    """Returns the error for an id that no registered broker has."""
+    known = sorted(registered)
+    hint = f"the brokers are {shortened(str(known))}" if known else "none is, so start the brokers"
+    return RemoteResourceNotFoundError(
+        f"broker {broker_id} is not registered; {hint}",
+        reason=ErrorReason.BROKER_NOT_FOUND,
+        metadata={"brokerId": str(broker_id)},
+    )
 
 
 def is_expiration_paused(topic: TopicInfo) -> bool:

@@ -6,9 +6,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer_core.config.topic import is_coordinated
-from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
-from aquifer_core.text.escaping import shortened
+from aquifer_core.errors import InvalidRequestError
 
+from aquifer_admin.cluster.lookup import no_such_broker
 from aquifer_admin.moves import operation
 from aquifer_admin.moves.execution import mark_drained
 from aquifer_admin.moves.load import BrokerLoad, drained_brokers, read_broker_loads
@@ -157,12 +157,7 @@ def _find(loads: Sequence[BrokerLoad], broker_id: int) -> BrokerLoad:
     for load in loads:
         if load.broker_id == broker_id:
             return load
-    known = shortened(str(sorted(load.broker_id for load in loads)))
-    raise RemoteResourceNotFoundError(
-        f"broker {broker_id} is not registered; the brokers are {known}",
-        reason=ErrorReason.BROKER_NOT_FOUND,
-        metadata={"brokerId": str(broker_id)},
-    )
+    raise no_such_broker(broker_id, (load.broker_id for load in loads))
 
 
 def _late_replicas(brokers: Sequence[BrokerLoad]) -> Iterator[str]:

@@ -16,6 +16,7 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 
+from aquifer_admin.cluster.lookup import no_such_broker
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 
@@ -118,13 +119,9 @@ async def _tiered_ends(session: Session, topic_ids: Sequence[str]) -> Mapping[tu
 
 
 def _check_names(snapshot: Snapshot, broker_ids: Collection[int], topics: Collection[str]) -> None:
-    known = sorted(broker.broker_id for broker in snapshot.brokers)
-    for broker_id in sorted({*broker_ids} - {*known}):
-        raise RemoteResourceNotFoundError(
-            f"broker {broker_id} is not registered; the brokers are {shortened(str(known))}",
-            reason=ErrorReason.BROKER_NOT_FOUND,
-            metadata={"brokerId": str(broker_id)},
-        )
+    known = {broker.broker_id for broker in snapshot.brokers}
+    for broker_id in sorted({*broker_ids} - known):
+        raise no_such_broker(broker_id, known)
     for name in sorted({*topics} - {topic.name for topic in snapshot.hosted_topics}):
         raise RemoteResourceNotFoundError(
             f"topic {shortened(name)!r} does not exist; `aquifer topics list` shows the topics",
