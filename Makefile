@@ -2,7 +2,7 @@
 .DEFAULT_GOAL := help
 SHELL := bash
 # Every pin in constraints.txt has a wheel for these.
-PYTHON_VERSIONS := 3.11 3.12 3.13 3.14
+PYTHON_VERSIONS := 3.14 3.15
 version_of = $(shell $(1) -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2> /dev/null)
 is_supported = $(filter $(PYTHON_VERSIONS),$(call version_of,$(1)))
 PYTHON ?= $(firstword $(foreach each,$(PYTHON_VERSIONS:%=python%),$(if $(call is_supported,$(each)),$(each))) python3)

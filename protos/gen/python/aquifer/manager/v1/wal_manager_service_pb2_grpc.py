@@ -5,7 +5,7 @@ import warnings
 
 from aquifer.manager.v1 import wal_manager_service_pb2 as aquifer_dot_manager_dot_v1_dot_wal__manager__service__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
