@@ -94,11 +94,11 @@ class BuiltSegment:
     data: LogSegmentData
     log: bytes
 
-    def with_data(self, **changes: Any) -> "BuiltSegment":
+    def with_data(self, **changes: Any) -> BuiltSegment:
         """Return the segment with other parts."""
         return replace(self, data=replace(self.data, **changes))
 
-    def with_metadata(self, **changes: Any) -> "BuiltSegment":
+    def with_metadata(self, **changes: Any) -> BuiltSegment:
         """Return the segment with other metadata."""
         return replace(self, metadata=replace(self.metadata, **changes))
 

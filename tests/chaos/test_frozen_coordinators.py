@@ -69,7 +69,7 @@ class Member:
         }
         return not synced.error_code
 
-    def at(self, connection: KafkaWire) -> "Member":
+    def at(self, connection: KafkaWire) -> Member:
         """The same member over a connection to another broker."""
         moved = Member(connection)
         moved._identity = self._identity

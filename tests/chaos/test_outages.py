@@ -198,7 +198,7 @@ class Failures:
         )
         self._consumer.assign([TopicPartition(FAILURES, 0, 0)])
 
-    def __enter__(self) -> "Failures":
+    def __enter__(self) -> Failures:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -26,7 +26,7 @@ async def scrub(suite: RunningSuite, tip: TopicIdPartition, *, heal: bool) -> li
 
 async def why(
     suite: RunningSuite, tip: TopicIdPartition, offset: int
-) -> dict["pb.WhyQuestion.ValueType", str]:
+) -> dict[pb.WhyQuestion.ValueType, str]:
     request = pb.ExplainRequest(topic_id_partition=convert.tip_to_pb(tip), offset=offset)
     async with suite.manager_stub() as manager:
         answer = await manager.Explain(request, timeout=120)

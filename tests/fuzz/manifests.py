@@ -97,7 +97,7 @@ def check(data):
 def _segment(data):
     try:
         manifest = decode_manifest(data, "key")
-    except (CorruptSegmentError, PreconditionError):
+    except CorruptSegmentError, PreconditionError:
         return False
     if manifest is not None:
         assert decode_manifest(encode_manifest(manifest), "key") == manifest
@@ -144,7 +144,7 @@ def _with_segment_crc(data):
 def _cluster(data):
     try:
         manifest = cluster.decode(data)
-    except (CorruptDataError, InvalidRequestError):
+    except CorruptDataError, InvalidRequestError:
         return False
     assert cluster.decode(cluster.encode(manifest)) == manifest
     return True

@@ -45,7 +45,7 @@ def check(data):
 def _read(data):
     try:
         footer = decode_footer(_IDENTITY, data, len(data))
-    except (CorruptDataError, PreconditionError):
+    except CorruptDataError, PreconditionError:
         return False
     again = data[: footer.body_bytes] + encode_footer(footer)
     assert decode_footer(_IDENTITY, again, len(again)) == footer

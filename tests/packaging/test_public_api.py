@@ -22,7 +22,7 @@ def signature_of(value):
         return None  # differs between Python versions
     try:
         return inspect.signature(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 
@@ -67,7 +67,7 @@ def test_released_names_and_parameters_still_work():
         try:
             if not is_compatible(old, parameters(pkgutil.resolve_name(name))):
                 broken.append(f"{name} changed its parameters")
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             broken.append(f"{name} is missing")
     assert not broken, "\n".join(broken)
 

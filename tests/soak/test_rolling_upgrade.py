@@ -284,11 +284,11 @@ async def upgrade_under_load(cluster, topics, steps):
         load = [
             started.enter_context(SteadyTraffic(cluster.bootstrap, t.name, **PACE)) for t in topics
         ]
-        await asyncio.gather(*map(wait_for_progress, topics, load))
+        await asyncio.gather(*map(wait_for_progress, topics, load, strict=True))
         for number, step in enumerate([cluster.migrate, *steps]):
             await eventually(partial(offset, commit=number + 1), DEADLINE_S)
             await step()
-            await asyncio.gather(*map(wait_for_progress, topics, load))
+            await asyncio.gather(*map(wait_for_progress, topics, load, strict=True))
             assert await eventually(offset, DEADLINE_S) == number + 1
             if number:
                 await cluster.check_level(behind=len(steps) - number)

@@ -140,7 +140,7 @@ async def _announced(suite: Stack, port: int, tips: list[TopicIdPartition]) -> A
             await asyncio.gather(beats, return_exceptions=True)
 
 
-async def _heartbeats(stub: "RemoteLogManagerServiceAsyncStub") -> None:
+async def _heartbeats(stub: RemoteLogManagerServiceAsyncStub) -> None:
     request = pb.HeartbeatRequest(broker_id=_BROKER, incarnation=INCARNATION)
     while True:
         await call_unary(stub.Heartbeat, request, deadline_s=_CALL_S)
@@ -164,7 +164,7 @@ async def _first_runs(suite: Stack, partitions: int) -> None:
         raise TimeoutError(f"{sum(done)} of {partitions} had their first runs") from None
 
 
-async def _done(stub: "RemoteLogManagerServiceAsyncStub") -> list[bool]:
+async def _done(stub: RemoteLogManagerServiceAsyncStub) -> list[bool]:
     """For each partition whether all its tasks have run."""
     request = pb.ListPartitionsRequest(topic=_TOPIC)
     return [

@@ -135,8 +135,8 @@ async def _first_bytes(suite: Stack, topic: str) -> tuple[list[float], list[floa
 
 
 async def _reads(
-    stub: "RemoteLogManagerServiceAsyncStub",
-    metadata_stub: "RemoteLogMetadataServiceAsyncStub",
+    stub: RemoteLogManagerServiceAsyncStub,
+    metadata_stub: RemoteLogMetadataServiceAsyncStub,
     topic: str,
 ) -> list[tuple[pb.FetchRequest, int]]:
     """A read of the start of every remote segment, and an offset near its end."""
@@ -176,9 +176,7 @@ async def _reads(
     return found
 
 
-async def _first_byte_ms(
-    stub: "RemoteLogManagerServiceAsyncStub", request: pb.FetchRequest
-) -> float:
+async def _first_byte_ms(stub: RemoteLogManagerServiceAsyncStub, request: pb.FetchRequest) -> float:
     started = time.perf_counter()
     took_ms = 0.0
     async for message in call_stream(stub.Fetch, request, deadline_s=_CALL_S):

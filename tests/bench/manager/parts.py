@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from aquifer_standalone.stack import Stack, StackSettings
 from bench.loop_watch import WatchedStack
@@ -18,7 +17,6 @@ from bench.manager.latency import measure_hot_beside_cold, measure_latencies
 from bench.manager.outages import measure_cold_without_metadata, measure_outages
 
 MIB = 1024 * 1024
-AnyStack = TypeVar("AnyStack", bound=Stack)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +118,9 @@ async def _suite(**manager: str) -> AsyncIterator[Stack]:
 
 
 @asynccontextmanager
-async def _running(kind: type[AnyStack], manager: Mapping[str, str]) -> AsyncIterator[AnyStack]:
+async def _running[AnyStack: Stack](
+    kind: type[AnyStack], manager: Mapping[str, str]
+) -> AsyncIterator[AnyStack]:
     folder = Path(tempfile.mkdtemp(prefix="aquifer-bench-"))
     try:
         async with kind(

@@ -3,8 +3,6 @@
 AQUIFER_BENCH_SEGMENTS takes the place of the ten million where time is short; they are loaded once and kept in build/bench-cache.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

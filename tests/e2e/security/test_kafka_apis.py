@@ -64,7 +64,7 @@ async def test_only_negotiation_is_served_without_an_identity(admin, advertised)
             try:
                 await wire.ask(api, versions[-1], values_of(api, uuid.UUID(int=9)))
                 served.add(api)
-            except (EOFError, ConnectionError):
+            except EOFError, ConnectionError:
                 pass
     assert served == {ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE}
 

@@ -211,7 +211,7 @@ async def test_verify_fails_after_a_promotion_for_all_that_only_the_source_has(l
         found[key][0]["difference"] for key in ("partitions", "configs", "groups", "access")
     ]
     expected = ("deleted here", "retention.ms", "other metadata", "producer_byte_rate")
-    assert all(map(str.__contains__, differences, expected)), differences
+    assert all(map(str.__contains__, differences, expected, strict=True)), differences
 
 
 async def test_verify_waits_for_the_copy_and_fails_if_it_does_not_arrive(linked_pair, monkeypatch):

@@ -29,7 +29,7 @@ async def test_a_rehearsal_serves_the_records_around_gaps_and_none_that_may_be_a
         lost = LostCluster(cluster.store, storage.address, storage.connection)
         doubtful = client_batch(producer=7, transactional=True)
         stored = await lost.upload(partition, client_batch(), doubtful, client_batch())
-        entries = [*map(placed, stored, (0, 1, 5)), marker(6, 7, commit=True)]
+        entries = [*map(placed, stored, (0, 1, 5), strict=True), marker(6, 7, commit=True)]
         await lost.mirrored(partition, *entries)
         lost.write_manifest(partition, offsets={"t": (0, 10)})
 

@@ -92,7 +92,7 @@ async def test_a_rebuild_reads_plain_and_encrypted_objects_and_stops_without_a_k
         before = bucket(plain, session)
         before.write_manifest(partition)
         stored = await before.upload(partition, client_batch(), client_batch())
-        entries = list(map(placed, stored, (0, 1)))
+        entries = list(map(placed, stored, (0, 1), strict=True))
         await before.mirrored(partition, entries[0])
 
         async with with_ring as encrypting, encrypting.session() as other:

@@ -56,7 +56,7 @@ async def test_consumers_and_tiering_pass_a_gap_in_the_journal(
         storage = session.storage
         lost = LostCluster(cluster.store, storage.address, storage.connection)
         stored = await lost.upload(partition, *(client_batch() for _ in offsets))
-        await lost.mirrored(partition, *map(placed, stored, offsets))
+        await lost.mirrored(partition, *map(placed, stored, offsets, strict=True))
         lost.write_manifest(partition, offsets={"t": (0, 6)})
 
         report = await cluster.json("aquifer metadata rebuild --apply", exit_code=1)

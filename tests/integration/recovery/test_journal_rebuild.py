@@ -470,7 +470,7 @@ async def test_a_notice_in_one_shard_ends_only_its_own_transaction_in_another(cl
         return client_batch(producer=producer, epoch=epoch, sequence=sequence, transactional=True)
 
     firsts = await second.upload(u, *map(batch, range(1, 9)))
-    await second.mirrored(u, *map(placed, firsts, range(8)))
+    await second.mirrored(u, *map(placed, firsts, range(8), strict=True))
     # The next transactions of the producers 1 and 2, and a batch that the abort of 3 has fenced.
     await second.upload(u, batch(1, sequence=1), batch(2, epoch=1), batch(3, sequence=1))
     ending = [

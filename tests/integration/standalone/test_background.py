@@ -52,7 +52,7 @@ _STRANGER = "print('up', flush=True); input()"
 @contextmanager
 def running(
     program: str, data_dir: Path, *, ready: bool = True
-) -> Iterator["subprocess.Popen[bytes]"]:
+) -> Iterator[subprocess.Popen[bytes]]:
     """A process of which the state file says, when it is ready, that it is the suite's."""
     process = subprocess.Popen(
         [sys.executable, "-c", program, str(data_dir)],

@@ -172,7 +172,7 @@ class PeakMemory:
         while not self._stop.wait(0.02):
             self.peak_bytes = max(self.peak_bytes, self._process.memory_info().rss)
 
-    def __enter__(self) -> "PeakMemory":
+    def __enter__(self) -> PeakMemory:
         self._thread.start()
         return self
 

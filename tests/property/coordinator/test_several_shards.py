@@ -162,7 +162,7 @@ async def test_resent_batches_keep_their_one_offset_while_shards_move(world, see
                 try:
                     [result] = await owner_of(world, shard).commit(commit, shard=shard)
                     break
-                except (NotLeaderError, UnavailableError, KeyError):
+                except NotLeaderError, UnavailableError, KeyError:
                     await asyncio.sleep(0.2)
             offsets.append(result.base_offset)
             await asyncio.sleep(0.3)

@@ -158,7 +158,7 @@ class Node:
         )
 
 
-class Coordination:
+class CoordinatedGroup:
     """Three brokers and a group with one partition."""
 
     def __init__(self, database: Database, tally: Counter[bool]) -> None:
@@ -352,7 +352,7 @@ def test_only_members_of_the_present_coordinator_commit(metadata_dsn: str) -> No
         database = runner.run(_connected(metadata_dsn))
 
         async def one(steps: Sequence[tuple[str, int]]) -> None:
-            await Coordination(database, tally).run(steps)
+            await CoordinatedGroup(database, tally).run(steps)
 
         @settings(max_examples=20, deadline=None, suppress_health_check=list(HealthCheck))
         @given(steps=STEPS)

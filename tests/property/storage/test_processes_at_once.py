@@ -130,7 +130,7 @@ class World:
         self._is_somebody_killed = self.chance.randrange(2) == 0
         self.one().access.is_killed = self._is_somebody_killed
 
-    async def live(self, segments: "list[Segment]") -> None:
+    async def live(self, segments: list[Segment]) -> None:
         async with asyncio.TaskGroup() as group:
             for segment in segments:
                 group.create_task(segment.live())

@@ -68,7 +68,7 @@ def test_a_malformed_footer_with_a_valid_checksum_never_yields_wrong_records():
         data = stored.data[:end] + with_trailer(mutated(rng, stored.data[end:-12]))
         try:
             assert contents_of(data, stored.cipher) == contents
-        except (CorruptDataError, PreconditionError):
+        except CorruptDataError, PreconditionError:
             continue
 
 

@@ -42,7 +42,7 @@ class ImpatientClient(Client):
     async def _ask(self, address, api, version, values):
         try:
             response = await super()._ask(address, api, version, values)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             if self._last in (address, None):
                 self._last = next(each for each in self._bootstrap if each != address)
             raise

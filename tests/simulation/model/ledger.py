@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from uuid import UUID
 
 from aquifer_core.formats.batches.records import Record as Read
@@ -193,7 +193,7 @@ class Log:
     """
 
     name: str
-    origin: "Log | None" = None
+    origin: Log | None = None
     records: list[Record] = field(default_factory=list)
     topic: MetadataResponseTopic | None = None
     configs: dict[str, str] = field(default_factory=dict)
@@ -231,7 +231,7 @@ class Manifest(NamedTuple):
     erased: Container[UUID] = ()
 
 
-Survey: TypeAlias = Callable[[Log], dict[Record, frozenset[Copy]]]
+type Survey = Callable[[Log], dict[Record, frozenset[Copy]]]
 """Finds the copies that each record of a log has now."""
 
 

@@ -1,7 +1,5 @@
 """Planning of a metadata rebuild."""
 
-from __future__ import annotations
-
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer_admin.recovery.rebuild_plan import stored_key
 from aquifer_rpc.rebuild import plan as rebuild_plan

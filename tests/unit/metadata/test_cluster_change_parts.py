@@ -66,7 +66,7 @@ def delta(*topics: TopicInfo) -> ClusterUpdate:
 async def joined(
     parts: Iterable[pb.WatchClusterMetadataResponse],
 ) -> list[pb.WatchClusterMetadataResponse]:
-    async def stream() -> AsyncGenerator[pb.WatchClusterMetadataResponse, None]:
+    async def stream() -> AsyncGenerator[pb.WatchClusterMetadataResponse]:
         for part in parts:
             # As if it had come over the wire: each message on its own.
             yield pb.WatchClusterMetadataResponse.FromString(part.SerializeToString())

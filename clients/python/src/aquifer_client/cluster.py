@@ -1,7 +1,5 @@
 """Client for inspecting and administering the cluster metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Self

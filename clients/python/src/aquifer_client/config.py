@@ -44,7 +44,7 @@ class RemoteRoleConfig:
     token_file: Path | None = None
 
     @classmethod
-    def parse(cls, configs: Mapping[str, str]) -> "RemoteRoleConfig":
+    def parse(cls, configs: Mapping[str, str]) -> RemoteRoleConfig:
         """Parse a plugin's properties, without their prefix.
 
         Raises:

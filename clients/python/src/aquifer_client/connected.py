@@ -1,7 +1,6 @@
 """Connection lifecycle shared by the gRPC plugins."""
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.channel import Channel, connect
@@ -9,10 +8,8 @@ from aquifer_rpc.client.witness import PLUGIN_WITNESS
 
 from aquifer_client.config import RemoteRoleConfig
 
-_T = TypeVar("_T")
 
-
-def configured(value: _T | None) -> _T:
+def configured[T](value: T | None) -> T:
     """Returns what a plugin's `configure` has made, or raises `InvalidConfigurationError` before that."""
     if value is None:
         raise InvalidConfigurationError("not configured yet; call configure first")

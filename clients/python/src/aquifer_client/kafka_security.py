@@ -145,7 +145,7 @@ def _uses_oauth(unused: Mapping[str, str]) -> bool:
     return unused.get("sasl.mechanism", "").strip().upper() == _OAUTH
 
 
-def _take_tokens(unused: dict[str, str]) -> "TokenSource":
+def _take_tokens(unused: dict[str, str]) -> TokenSource:
     # Imported on use: aiokafka would slow down every start.
     from aquifer_client.kafka_oauth.tokens import token_source  # noqa: PLC0415
 

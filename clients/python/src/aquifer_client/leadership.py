@@ -1,7 +1,7 @@
 """Splits leadership changes into messages within gRPC's size limit."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
@@ -9,8 +9,6 @@ from aquifer_rpc import convert
 
 # About 1.5 MB with the longest names; the message limit is 4 MiB.
 _PER_MESSAGE: Final = 5_000
-
-T = TypeVar("T")
 
 
 def leadership_requests(
@@ -38,6 +36,6 @@ def stop_requests(partitions: Collection[TopicIdPartition]) -> Iterator[pb.OnSto
         yield pb.OnStopPartitionsRequest(partitions=list(map(convert.tip_to_pb, stopped)))
 
 
-def _parts(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def _parts[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     for start in range(0, len(items), _PER_MESSAGE):
         yield items[start : start + _PER_MESSAGE]

@@ -1,7 +1,5 @@
 """Client for inspecting and controlling tiering and for reading remote records."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Self
@@ -196,7 +194,7 @@ class RemoteLogManagerClient:
         lineage: Mapping[int, int],
         min_one_batch: bool = True,
         isolation: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yields remote record batches, starting with the one that contains the offset. A batch may span pieces.
 
         Args:

@@ -1,7 +1,5 @@
 """The RemoteLogMetadataManager over gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING
@@ -157,7 +155,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
 
     async def _listed(
         self, request: pb.ListRemoteLogSegmentsRequest
-    ) -> AsyncGenerator[RemoteLogSegmentMetadata, None]:
+    ) -> AsyncGenerator[RemoteLogSegmentMetadata]:
         pages = call_stream(
             self._stub.ListRemoteLogSegments,
             request,

@@ -1,7 +1,5 @@
 """Sends the changes of segment metadata that callers make at the same time in one request."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -48,7 +46,7 @@ class SegmentChanges:
         request = pb.RecordSegmentChangesRequest(changes=changes)
         try:
             response = await call_unary(self._stub.RecordSegmentChanges, request)
-        except (UnavailableError, DeadlineExceededError):
+        except UnavailableError, DeadlineExceededError:
             raise
         except AquiferError:
             return [None] * len(changes)

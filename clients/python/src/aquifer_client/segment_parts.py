@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import AsyncExitStack, aclosing
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer_core.errors import CorruptSegmentError, DeadlineExceededError
@@ -14,7 +14,7 @@ from aquifer_rpc.large_messages import MAX_DATA_BYTES, WireChunk, encode_chunk_o
 
 _WHOLE_BYTES: Final = 64 << 10
 
-CopyMessage: TypeAlias = pb.CopyLogSegmentDataRequest | WireChunk
+type CopyMessage = pb.CopyLogSegmentDataRequest | WireChunk
 
 encode_copy_message: Final = encode_chunk_or(
     pb.CopyLogSegmentDataRequest.SerializeToString, pb.CopyLogSegmentDataRequest.CHUNK_FIELD_NUMBER
@@ -42,7 +42,7 @@ class Piece(Protocol):
 
 async def copy_messages(
     metadata: RemoteLogSegmentMetadata, data: LogSegmentData
-) -> AsyncGenerator[CopyMessage, None]:
+) -> AsyncGenerator[CopyMessage]:
     """The messages of a copy in protocol order: spec, the indexes, the log, finish."""
     small = small_parts(data)
     specs = [pb.PartSpec(part=part, size_bytes=len(content)) for part, content in small]
@@ -106,8 +106,8 @@ def small_parts(data: LogSegmentData) -> list[tuple[pb.SegmentPart.ValueType, by
 
 
 async def checked_pieces(
-    pieces: AsyncGenerator[Piece, None], segment_id: str, start_position: int | None
-) -> AsyncGenerator[bytes | memoryview, None]:
+    pieces: AsyncGenerator[Piece], segment_id: str, start_position: int | None
+) -> AsyncGenerator[bytes | memoryview]:
     """The bytes of a stream, each piece checked. Closing this closes the stream.
 
     Args:

@@ -1,7 +1,5 @@
 """The RemoteStorageManager over gRPC."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
@@ -257,10 +255,10 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         request: Message,
         start_position: int | None,
         deadline_s: float | None,
-    ) -> AsyncGenerator[bytes | memoryview, None]:
+    ) -> AsyncGenerator[bytes | memoryview]:
         """The checked bytes of a stream of large messages."""
         configured(self._made_stub)
-        pieces: AsyncGenerator[WirePiece, None] = call_stream(
+        pieces: AsyncGenerator[WirePiece] = call_stream(
             self._piece_streams[type(request)],
             request,
             deadline_s=deadline_s,

@@ -98,7 +98,7 @@ class GrpcWalStore:
         async with aclosing(self.stream()) as files:
             return [file async for file in files]
 
-    async def stream(self) -> AsyncGenerator[WalFile, None]:
+    async def stream(self) -> AsyncGenerator[WalFile]:
         """Yields the files of `scan` as they are listed."""
         request = pb.ScanWalFilesRequest(cluster_id=self._cluster_id, in_pages=True)
         responses = call_stream(self._stub.ScanWalFiles, request, deadline_s=_SCAN_DEADLINE_S)
@@ -146,13 +146,13 @@ class GrpcWalStore:
             await call_upload(self._put, messages, affinity=header.name.encode())
 
 
-async def _response_of(call: Awaitable[WirePiece]) -> AsyncGenerator[WirePiece, None]:
+async def _response_of(call: Awaitable[WirePiece]) -> AsyncGenerator[WirePiece]:
     yield await call
 
 
 async def _put_messages(
     header: pb.WalFileHeader, sections: Sequence[WalSection]
-) -> AsyncGenerator[object, None]:
+) -> AsyncGenerator[object]:
     yield pb.PutWalFileRequest(header=header).SerializeToString()
     position = 0
     for group in _grouped(sections):

@@ -169,7 +169,7 @@ def _request(data_dir: Path, **request: Any) -> Message:
 
 
 def _wait_until_ready(
-    process: "subprocess.Popen[bytes]", data_dir: Path, log_file: Path
+    process: subprocess.Popen[bytes], data_dir: Path, log_file: Path
 ) -> dict[str, Any]:
     deadline = time.monotonic() + _START_S
     while (state := _running(data_dir)) is None:
@@ -184,7 +184,7 @@ def _wait_until_ready(
 def _running(data_dir: Path) -> dict[str, Any] | None:
     try:
         state: dict[str, Any] = json.loads((data_dir / STATE_FILE).read_text())
-    except (FileNotFoundError, json.JSONDecodeError):
+    except FileNotFoundError, json.JSONDecodeError:
         return None
     # The pid may have been reused, because the file survives a power failure.
     return state if supervisor_pid(data_dir) == state["pid"] else None

@@ -128,7 +128,7 @@ def _add_demo_options(parser: argparse.ArgumentParser, verb: str, size_help: str
     parser.add_argument("--megabytes", type=_count, help=size_help)
 
 
-def _add_broker_commands(commands: "argparse._SubParsersAction[Parser]") -> None:
+def _add_broker_commands(commands: argparse._SubParsersAction[Parser]) -> None:
     add = commands.add_parser("add-broker", help="start one more broker in the running cluster")
     add.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
     add.add_argument("--rack", type=_rack, metavar="NAME", help="its broker.rack")

@@ -64,7 +64,7 @@ def send_request(data_dir: Path, request: Message) -> Message:
         try:
             with chdir(data_dir):
                 connection.connect(_SOCKET)
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             raise PreconditionError(
                 f"the cluster on {data_dir} takes no requests, as while it stops; {restart_advice(data_dir)}"
             ) from None

@@ -42,7 +42,7 @@ class ProcessRun:
         self._process = process
 
     @classmethod
-    async def spawn(cls, spec: ProcessSpec, log_file: Path) -> "ProcessRun":
+    async def spawn(cls, spec: ProcessSpec, log_file: Path) -> ProcessRun:
         """Start the process in a new session, so that a terminal's Ctrl-C reaches the supervisor only."""
         log_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         release_all(spec.ports)

@@ -29,7 +29,7 @@ class LoopbackPort:
             self._holder.close()
             self._holder = None
 
-    def __enter__(self) -> "LoopbackPort":
+    def __enter__(self) -> LoopbackPort:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -57,7 +57,7 @@ async def tcp_open(host: str, port: int) -> bool:
     try:
         async with asyncio.timeout(_CONNECT_S):
             _, writer = await asyncio.open_connection(host, port)
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
     writer.close()
     return True
@@ -74,7 +74,7 @@ async def kafka_serving(host: str, port: int, *, tls: ssl.SSLContext | None = No
             finally:
                 writer.close()
             await writer.wait_closed()
-    except (OSError, TimeoutError, asyncio.IncompleteReadError):
+    except OSError, TimeoutError, asyncio.IncompleteReadError:
         return False
     return True
 
@@ -107,7 +107,7 @@ async def postgres_ready(dsn: str) -> bool:
             connection = await psycopg.AsyncConnection.connect(dsn, connect_timeout=2)
             async with connection:
                 await connection.execute("SELECT 1")
-    except (psycopg.Error, TimeoutError):
+    except psycopg.Error, TimeoutError:
         return False
     return True
 
@@ -121,7 +121,7 @@ async def s3_writable(target: S3Target, bucket: str) -> bool:
     try:
         async with asyncio.timeout(3 * _PROBE_S):
             return await asyncio.to_thread(_write_read_delete, target, bucket)
-    except (MinioException, urllib3.exceptions.HTTPError, OSError, TimeoutError):
+    except MinioException, urllib3.exceptions.HTTPError, OSError, TimeoutError:
         return False
 
 

@@ -4,15 +4,14 @@ import signal
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeAlias
 
 from aquifer_standalone.ports import LoopbackPort
 from aquifer_standalone.unprivileged import UnprivilegedUser
 
-Readiness: TypeAlias = Callable[[], Awaitable[bool]]
+type Readiness = Callable[[], Awaitable[bool]]
 """Probes once, with a short timeout; False or an exception means not ready."""
 
-Preparation: TypeAlias = Callable[[], Awaitable[None]]
+type Preparation = Callable[[], Awaitable[None]]
 """Runs before each start, crash restarts included; idempotent."""
 
 

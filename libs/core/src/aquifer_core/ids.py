@@ -33,7 +33,7 @@ class KafkaUuid:
 
     raw: bytes
 
-    ZERO: ClassVar["KafkaUuid"]
+    ZERO: ClassVar[KafkaUuid]
 
     def __post_init__(self) -> None:
         if len(self.raw) != _UUID_BYTES:

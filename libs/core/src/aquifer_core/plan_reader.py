@@ -18,7 +18,7 @@ class PlanReader:
     lineage: Sequence[LeaderEpochEntry]
     min_one_batch: bool
 
-    async def records(self, plan: FetchPlan) -> AsyncGenerator[bytes | memoryview, None]:
+    async def records(self, plan: FetchPlan) -> AsyncGenerator[bytes | memoryview]:
         """Yields the plan's batches in pieces, without those that an unclean election gave up."""
         assert plan.segment is not None
         last_offset = readable_until(plan.segment, self.lineage, plan.fetch_offset)

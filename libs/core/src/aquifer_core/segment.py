@@ -159,7 +159,7 @@ class RemoteLogSegmentMetadata:
         ends = [start - 1 for _, start in epochs[1:]] + [self.end_offset]
         return {epoch: (start, end) for (epoch, start), end in zip(epochs, ends, strict=True)}
 
-    def with_update(self, update: "RemoteLogSegmentMetadataUpdate") -> Self:
+    def with_update(self, update: RemoteLogSegmentMetadataUpdate) -> Self:
         """The metadata after an update: state, broker, event time and custom metadata are replaced, even by None.
 
         Raises:

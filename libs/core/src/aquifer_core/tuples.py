@@ -2,11 +2,9 @@
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, TypeVar
-
-_T = TypeVar("_T", bound=tuple[Any, ...])
+from typing import Any
 
 
-def from_fields(kind: type[_T]) -> Callable[[Iterable[Any]], _T]:
+def from_fields[T: tuple[Any, ...]](kind: type[T]) -> Callable[[Iterable[Any]], T]:
     """Returns a constructor that takes all fields in order. It checks nothing, and takes a third of the time of `kind(...)`."""
     return partial(tuple.__new__, kind)

@@ -26,7 +26,7 @@ def evidence_from_pb(
     Fetch `led` first, so that whatever the leader calls tiered is in `stored`.
     """
     runs, chunks = list(stored.segment_runs), list(stored.journal_runs)
-    segments = list(zip(runs[::3], map(range, runs[1::3], runs[2::3]), strict=True))
+    segments = list(zip(runs[::3], map(range, runs[1::3], runs[2::3], strict=True), strict=True))
     lineage = [] if led is None else list(led.lineage)
     if stored.HasField("released_offset"):
         start = max(stored.log_start_offset, 0 if led is None else led.log_start_offset)
@@ -45,7 +45,7 @@ def evidence_from_pb(
         segments=segments,
         lineage=list(zip(lineage[::2], lineage[1::2], strict=True)),
         journaled=range(untiered, stored.journal_end_offset),
-        chunks=list(map(range, chunks[::2], chunks[1::2])),
+        chunks=list(map(range, chunks[::2], chunks[1::2], strict=True)),
         gaps=gaps,
     )
 

@@ -44,7 +44,7 @@ def connect(
     identity: ClusterIdentity | None = None,
     is_source: bool = False,
     authority: str | None = None,
-) -> "Channel":
+) -> Channel:
     """A channel to one address, or to several replicas of one service.
 
     Connects on the first call. Close it, or use it as an async context manager.
@@ -131,7 +131,7 @@ class Channel(grpc.aio.Channel):
         self._endpoints = self._resolver.endpoints
         self._policy = RetryPolicy.of(settings)
 
-    async def __aenter__(self) -> "Channel":
+    async def __aenter__(self) -> Channel:
         return self
 
     async def __aexit__(self, exc_type: Any, exc_val: Any, exc_tb: Any) -> None:

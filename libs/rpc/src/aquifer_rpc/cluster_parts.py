@@ -39,9 +39,9 @@ async def decoded_update(
 
 
 async def whole_changes(
-    parts: AsyncGenerator[pb.WatchClusterMetadataResponse, None],
+    parts: AsyncGenerator[pb.WatchClusterMetadataResponse],
     on_part: Callable[[], None] | None = None,
-) -> AsyncGenerator[pb.WatchClusterMetadataResponse, None]:
+) -> AsyncGenerator[pb.WatchClusterMetadataResponse]:
     """Reassembles multi-part changes from a `watch_request`. Closing it closes the watch.
 
     An incomplete change is dropped if the stream fails; the caller resumes from the previous

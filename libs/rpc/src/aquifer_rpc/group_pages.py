@@ -1,9 +1,7 @@
 """Lists of groups, offsets and transactions, in pages that fit a gRPC message."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from google.protobuf.message import Message
@@ -21,12 +19,10 @@ PAGE_SIZE: Final = 1_000
 _PAGE_BYTES: Final = 3 << 20
 _FRAMING_BYTES: Final = 5
 
-_Item = TypeVar("_Item", bound=Message | str)
 
-
-def pages(items: Iterable[_Item]) -> Iterator[list[_Item]]:
+def pages[Item: Message | str](items: Iterable[Item]) -> Iterator[list[Item]]:
     """Splits items by size into at least one page. An item that exceeds a page gets its own."""
-    page: list[_Item] = []
+    page: list[Item] = []
     page_bytes = 0
     for item in items:
         size_bytes = _FRAMING_BYTES + (
@@ -45,7 +41,9 @@ def rows_to_read(page_size: int) -> int | None:
     return min(page_size, PAGE_SIZE) + 1 if page_size > 0 else None
 
 
-def first_page(items: Sequence[_Item], page_size: int) -> tuple[Sequence[_Item], bool]:
+def first_page[Item: Message | str](
+    items: Sequence[Item], page_size: int
+) -> tuple[Sequence[Item], bool]:
     """The items of a response, and whether more follow. A page size of 0 asks for all."""
     if page_size <= 0:
         return items, False

@@ -31,7 +31,7 @@ async def check(
     *,
     service: str = "",
     deadline_s: float = 3.0,
-    tls: "TlsClientSettings | None" = None,
+    tls: TlsClientSettings | None = None,
 ) -> str | None:
     """Returns None if the server is serving, and otherwise a one-line description of the problem.
 

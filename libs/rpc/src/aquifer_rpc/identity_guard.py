@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import DescribeClocksRequest
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
@@ -16,8 +16,6 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.request_context import despite_outdated_database, untraced
 from aquifer_rpc.server.guard import GuardedCall
-
-T = TypeVar("T")
 
 _REFRESH_S: Final = 2.0
 _REMEMBERED: Final = 1000
@@ -60,13 +58,11 @@ class IdentityGuard:
             self._try_refresh, most_together=_MAX_WAITING
         )
 
-    async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
+    async def unary[T](self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
         await self._admit(call)
         return await handle()
 
-    async def stream(
-        self, call: GuardedCall, responses: AsyncGenerator[T, None]
-    ) -> AsyncGenerator[T, None]:
+    async def stream[T](self, call: GuardedCall, responses: AsyncGenerator[T]) -> AsyncGenerator[T]:
         async with aclosing(responses):
             await self._admit(call)
             async for response in responses:

@@ -1,14 +1,14 @@
 """Reads the reports of Apache Kafka's brokers, for `aquifer status` and for the metadata service's gauges alike."""
 
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
 
-ReportedBroker: TypeAlias = pb.ListKafkaBrokersResponse
+ReportedBroker = pb.ListKafkaBrokersResponse
 
 SILENT_MS: Final = 20_000
 """A broker without a report for this long counts as down. It is four times the plugin's interval."""

@@ -5,10 +5,8 @@ encoded message, which `GrpcServer` sends unchanged, and is read in place. The w
 protobuf's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from google.protobuf.message import DecodeError, Message
@@ -29,8 +27,6 @@ _FIXED64: Final = 1
 _LENGTH: Final = 2
 _FIXED32: Final = 5
 
-_Response = TypeVar("_Response", bound=Message)
-
 
 class WirePiece(NamedTuple):
     """A piece of a byte stream; `data` is a view of the received message."""
@@ -49,7 +45,9 @@ class WireChunk(NamedTuple):
     crc32c: int
 
 
-def encoded_pieces(response: type[_Response], position: int, data: Buffer) -> Iterator[_Response]:
+def encoded_pieces[Response: Message](
+    response: type[Response], position: int, data: Buffer
+) -> Iterator[Response]:
     """Yield encoded messages with `position = 1`, `data = 2` and `crc32c = 3`, of at most 1 MiB of data each.
 
     Args:
@@ -59,13 +57,15 @@ def encoded_pieces(response: type[_Response], position: int, data: Buffer) -> It
     for start, piece in _cut(data):
         header = _tag(_POSITION, _VARINT) + _varint(position + start) + _length(_DATA, len(piece))
         trailer = _tag(_CRC32C, _FIXED32) + crc32c(piece).to_bytes(4, "little")
-        yield cast(_Response, b"".join((header, piece, trailer)))
+        yield cast(Response, b"".join((header, piece, trailer)))
 
 
-def encoded_data(response: type[_Response], field: int, data: Buffer) -> Iterator[_Response]:
+def encoded_data[Response: Message](
+    response: type[Response], field: int, data: Buffer
+) -> Iterator[Response]:
     """Yield encoded messages with nothing but a bytes field, of at most 1 MiB each."""
     for _, piece in _cut(data):
-        yield cast(_Response, b"".join((_length(field, len(piece)), piece)))
+        yield cast(Response, b"".join((_length(field, len(piece)), piece)))
 
 
 def decode_piece(wire: bytes) -> WirePiece:
@@ -87,12 +87,12 @@ def decode_piece(wire: bytes) -> WirePiece:
     return WirePiece(position, data, checksum)
 
 
-def encode_chunk_or(
-    encode: Callable[[_Response], bytes], field: int
-) -> Callable[[_Response | WireChunk], bytes]:
+def encode_chunk_or[Response: Message](
+    encode: Callable[[Response], bytes], field: int
+) -> Callable[[Response | WireChunk], bytes]:
     """Encoder for a nested message with `part = 1`, `position = 2`, `data = 3` and `crc32c = 4`; other messages use the fallback."""
 
-    def encoded(message: _Response | WireChunk) -> bytes:
+    def encoded(message: Response | WireChunk) -> bytes:
         if not isinstance(message, WireChunk):
             return encode(message)
         part, position, data, checksum = message
@@ -110,26 +110,26 @@ def encode_chunk_or(
     return encoded
 
 
-def decode_chunk_or(
-    decode: Callable[[bytes], _Response], field: int
-) -> Callable[[bytes], _Response | WireChunk]:
+def decode_chunk_or[Response: Message](
+    decode: Callable[[bytes], Response], field: int
+) -> Callable[[bytes], Response | WireChunk]:
     """Decoder matching `encode_chunk_or`; other messages use the fallback."""
     content = _only_field(field)
 
-    def decoded(wire: bytes) -> _Response | WireChunk:
+    def decoded(wire: bytes) -> Response | WireChunk:
         chunk = content(wire)
         return decode(wire) if chunk is None else _chunk(chunk)
 
     return decoded
 
 
-def large_bytes_or(
-    decode: Callable[[bytes], _Response], field: int
-) -> Callable[[bytes], _Response | memoryview]:
+def large_bytes_or[Response: Message](
+    decode: Callable[[bytes], Response], field: int
+) -> Callable[[bytes], Response | memoryview]:
     """Decoder that returns the payload of messages with a single bytes field; others use the fallback."""
     content = _only_field(field)
 
-    def decoded(wire: bytes) -> _Response | memoryview:
+    def decoded(wire: bytes) -> Response | memoryview:
         data = content(wire)
         return decode(wire) if data is None else data
 

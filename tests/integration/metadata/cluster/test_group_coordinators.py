@@ -22,7 +22,7 @@ class Coordinator:
         self._stub = stub
         self._said = pb.GroupCoordinator(broker_id=broker_id)
 
-    async def register(self) -> "Coordinator":
+    async def register(self) -> Coordinator:
         """Register and refresh the view."""
         lease = await register(self._stub, self._said.broker_id)
         self._said.broker_epoch = lease.broker_epoch

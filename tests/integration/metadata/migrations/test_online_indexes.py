@@ -61,7 +61,7 @@ def open_transaction(dsn: str, statement: str = WRITE) -> Iterator[psycopg.Conne
 
 
 @asynccontextmanager
-async def begun(dsn: str, services: int = 1) -> AsyncIterator[list["asyncio.Task[None]"]]:
+async def begun(dsn: str, services: int = 1) -> AsyncIterator[list[asyncio.Task[None]]]:
     """Migrations of services that start together, one of which has begun to build the index and waits."""
     tasks = [
         asyncio.create_task(migrate(options(dsn), lock_wait_s=WAIT_S)) for _ in range(services)

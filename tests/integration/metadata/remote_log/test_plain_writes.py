@@ -135,7 +135,7 @@ async def outcome_when_overtaken(
     """The outcome of a write that started before a concurrent change and resumed after its commit."""
     of_partition = partition_key(partition).values
 
-    async def change(connection: AsyncConnection) -> "asyncio.Task[Exception | None]":
+    async def change(connection: AsyncConnection) -> asyncio.Task[Exception | None]:
         await connection.execute(_HOLD)
         for statement in changes:
             await connection.execute(statement, of_partition | values)
@@ -281,7 +281,7 @@ async def test_a_locked_partition_does_not_delay_the_others(
 ) -> None:
     locked, free = await led(rlmm), await led(rlmm)
 
-    async def lock(connection: AsyncConnection) -> "asyncio.Task[None]":
+    async def lock(connection: AsyncConnection) -> asyncio.Task[None]:
         await connection.execute(_OVERTAKE, partition_key(locked).values)
         delayed, other = (
             asyncio.create_task(rlmm.add_remote_log_segment_metadata(copy_of(each), leader_epoch=2))
@@ -300,7 +300,7 @@ async def test_a_write_that_a_cancelled_request_applied_is_not_rejected(
 ) -> None:
     segments = [copy_of(await led(rlmm)) for _ in range(2)]
 
-    async def cancel_the_first(connection: AsyncConnection) -> "asyncio.Task[Exception | None]":
+    async def cancel_the_first(connection: AsyncConnection) -> asyncio.Task[Exception | None]:
         await connection.execute(_HOLD)
         first, second = (
             asyncio.create_task(_outcome(rlmm.add_remote_log_segment_metadata(each)))

@@ -27,7 +27,7 @@ class Topic:
     name: str
     configs: dict[str, str]
     id: KafkaUuid = field(default_factory=KafkaUuid.random)
-    partitions: list["Partition"] = field(default_factory=list)
+    partitions: list[Partition] = field(default_factory=list)
 
     @property
     def is_tiered(self):

@@ -109,7 +109,7 @@ async def test_a_missing_first_segment_does_not_raise_the_log_start(lost):
 
 async def test_a_missing_wal_file_is_a_recorded_gap(lost):
     stored = [lost.bucket.upload() for _ in range(3)]
-    lost.bucket.mirror(*map(placed, stored, range(3)))
+    lost.bucket.mirror(*map(placed, stored, range(3), strict=True))
     del lost.bucket.files[coordinates_of(stored[1]).file]
 
     assert reach_of(await lost.rebuild()) == (0, 1000, ["1-1"])

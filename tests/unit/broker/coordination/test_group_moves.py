@@ -77,7 +77,7 @@ class Cluster:
             )
         )
 
-    async def begin(self) -> "Cluster":
+    async def begin(self) -> Cluster:
         """This broker is alone and has a member in both groups."""
         await self.register()
         self.look()

@@ -46,7 +46,7 @@ class Oracle:
             raise PreconditionError("refused")
         return [each * 10 for each in questions]
 
-    async def asked(self, others: int) -> list["asyncio.Task[int]"]:
+    async def asked(self, others: int) -> list[asyncio.Task[int]]:
         """Tasks for request 0, which is in flight, and for further queued ones."""
         tasks = [asyncio.create_task(self.gathered.answer(0))]
         await eventually(lambda: self.groups == [[0]], timeout_s=WAIT_S)

@@ -43,7 +43,7 @@ class Table(bytes):
 
     held: ClassVar[int] = 0
 
-    def __new__(cls) -> "Table":
+    def __new__(cls) -> Table:
         Table.held += 1
         return super().__new__(cls)
 

@@ -2,12 +2,11 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from aquifer_admin.access.failures import check
 from aquifer_admin.kafka.cluster import KafkaCluster
 
-Entity: TypeAlias = Mapping[str, str | None]
+type Entity = Mapping[str, str | None]
 """The name for each entity type, which is `user`, `client-id` or `ip`. None is the default."""
 
 

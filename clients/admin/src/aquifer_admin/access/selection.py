@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 from aquifer_core.cluster_metadata.access import (
     CLUSTER_NAME,
@@ -24,7 +24,7 @@ from aquifer_core.text.escaping import shortened
 
 from aquifer_admin.output.errors import UsageError
 
-Resource: TypeAlias = tuple[ResourceType, str]
+type Resource = tuple[ResourceType, str]
 
 CLUSTER: Final[Resource] = (ResourceType.CLUSTER, CLUSTER_NAME)
 

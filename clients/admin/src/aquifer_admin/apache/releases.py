@@ -3,9 +3,9 @@
 import math
 import re
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
-Version: TypeAlias = tuple[float, ...]
+type Version = tuple[float, ...]
 
 NEWEST: Final[Version] = (math.inf,)
 _APACHE_VERSION: Final = re.compile(r"(\d{1,4})\.(\d{1,4})\.(\d{1,4})(?!\d|-ccs|-ce)")

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import TopicInfo
@@ -13,8 +13,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.text.escaping import shell_arguments, shortened
 
 from aquifer_admin.services.metadata import IN_TRASH, Metadata, Snapshot
-
-T = TypeVar("T")
 
 _MAX_CONCURRENT_CALLS = 16
 
@@ -146,7 +144,7 @@ def partitions_of(topic: TopicInfo, partition: int | None = None) -> list[TopicI
     return [topic.id_of(number) for number in numbers if partition in (None, number)]
 
 
-async def in_parallel(calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def in_parallel[T](calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Runs calls with bounded concurrency, and returns the results in order. The first failure cancels the rest and is raised unwrapped."""
     slots = asyncio.Semaphore(_MAX_CONCURRENT_CALLS)
     coroutines = list(calls)

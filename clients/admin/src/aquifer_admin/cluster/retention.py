@@ -97,7 +97,7 @@ class Retention:
         """Whether no record leaves the disks before it is deleted for good."""
         return not self[DISKLESS_ENABLE] and self.local == self.total
 
-    def changed(self, changes: Mapping[str, Any]) -> "Retention":
+    def changed(self, changes: Mapping[str, Any]) -> Retention:
         """Returns these settings with some parsed configs replaced."""
         return Retention({**self.values, **changes})
 

@@ -173,7 +173,7 @@ def _with_ports(bootstrap: str) -> str:
 
 async def _node_cluster(
     metadata: Metadata, kafka: MetadataTopic, topic: str | None, settings: Mapping[str, object]
-) -> "ClusterMove | None":
+) -> ClusterMove | None:
     """Prepares the move of the broker nodes; None if the brokers are not this metadata service's broker nodes."""
     if not (addresses := await apache_kafka.broker_node_addresses(metadata, kafka)):
         return None

@@ -118,6 +118,6 @@ def _who() -> str:
     """Returns `user@host` of whoever runs the command."""
     try:
         user = getpass.getuser()
-    except (OSError, KeyError):  # the uid has no user name, as in some containers
+    except OSError, KeyError:  # the uid has no user name, as in some containers
         user = "unknown"
     return f"{user}@{socket.gethostname()}"[:200]

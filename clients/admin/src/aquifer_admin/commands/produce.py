@@ -216,7 +216,7 @@ def _encoding(name: str | None) -> str:
         return RAW
     try:
         "text".encode(name)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise typer.BadParameter(
             f"unknown encoding {shortened(name)!r}; use a name such as cp1252 or shift_jis, or {RAW}",
             param_hint="--encoding",

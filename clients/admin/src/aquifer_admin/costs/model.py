@@ -259,7 +259,7 @@ class _Brokers(NamedTuple):
     zones: int
 
     @classmethod
-    def of(cls, brokers: Sequence[BrokerInfo]) -> "_Brokers":
+    def of(cls, brokers: Sequence[BrokerInfo]) -> _Brokers:
         live = [broker for broker in brokers if broker.alive] or brokers
         racks = {broker.broker_id: broker.rack for broker in brokers}
         return cls(racks, max(1, len(live)), len({broker.rack for broker in live if broker.rack}))

@@ -83,7 +83,7 @@ def is_issued_by(pem: str, authorities: str) -> bool:
         issuer = next(issuer for issuer in issuers if issuer.subject == certificate.issuer)
         certificate.verify_directly_issued_by(issuer)
         return _key_of(pem).public_key() == certificate.public_key()
-    except (ValueError, TypeError, StopIteration, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, StopIteration, InvalidSignature, UnsupportedAlgorithm:
         return False
 
 

@@ -130,7 +130,7 @@ def _read_record(folder: Path) -> tuple[Hosts, PurePosixPath]:
         return Hosts.parse(lists), parse_path(saved["path"])
     except NotUtf8Error as error:
         raise InvalidConfigurationError(f"{record}: {error}") from None
-    except (ValueError, TypeError, KeyError, AttributeError, UsageError):
+    except ValueError, TypeError, KeyError, AttributeError, UsageError:
         raise InvalidConfigurationError(f"{record} is damaged; restore it") from None
 
 

@@ -135,7 +135,7 @@ class Hosts:
             by_part[part] = tuple(found.values())
         return cls(by_part)
 
-    def changed(self, added: "Hosts", removed: Iterable[str]) -> "Hosts":
+    def changed(self, added: Hosts, removed: Iterable[str]) -> Hosts:
         """Returns these hosts without the removed names, and then with the added hosts. One that is added again gets its new port.
 
         Raises:

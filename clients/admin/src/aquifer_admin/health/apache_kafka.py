@@ -102,7 +102,7 @@ def _holes(is_asked: bool, log: ApacheLog, runs: Sequence[int]) -> list[range]:
     """Returns the tiered offsets that no segment has. `runs` holds triples of leader epoch, start offset and end offset."""
     assert log.offsets is not None
     starts, ends = runs[1::3], runs[2::3]
-    segments = list(map(range, starts, ends))
+    segments = list(map(range, starts, ends, strict=True))
     start, end = log.offsets.log_start_offset, log.offsets.local_log_start_offset
     if not is_asked:
         # A report may be older than an expiration. The plugin itself finds a gap at the log start.

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_rpc.dependency_health import Trouble
@@ -19,8 +19,6 @@ from aquifer_admin.health.processes import (
 )
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Peer, Role
-
-T = TypeVar("T")
 
 _RECHECK_S: Final = 1.0
 _ONE_OF_SEVERAL_S: Final = 5.0
@@ -65,7 +63,7 @@ class ServiceWatch:
                     sample = with_store_sample(self.session, peer, state)
                     self._states[peer] = await self.unless_silent(Role.STORAGE, sample)
 
-    async def unless_silent(
+    async def unless_silent[T](
         self, role: Role, check: Coroutine[Any, Any, T], grace_s: float = 0.0
     ) -> T:
         """Runs a check that needs a service's store or database. While it takes long, the service is probed again.

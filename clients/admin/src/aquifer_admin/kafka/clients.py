@@ -1,14 +1,12 @@
 """Creates librdkafka's producer and consumer."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from aquifer_core.errors import InvalidConfigurationError
 from confluent_kafka import KafkaException
 
 from aquifer_admin.kafka.failures import client_failure
-
-T = TypeVar("T")
 
 PATIENCE: Final = 3
 """Timeouts without progress after which a command gives up; by default enough for a leader election."""
@@ -18,7 +16,7 @@ IDLE_S: Final = 0.01
 _OWN: Final = ("transactional.id", "metadata.broker.list", "default.topic.config")
 
 
-def create_client(
+def create_client[T](
     kind: Callable[[dict[str, Any]], T],
     *,
     defaults: Mapping[str, Any],

@@ -14,7 +14,7 @@ from collections.abc import (
 )
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from aquifer_client.kafka.brokers import CLIENT_ID, Address, UnreachableError, address_text
@@ -38,11 +38,9 @@ from aquifer_admin.services.metadata import Snapshot
 if TYPE_CHECKING:
     from aquifer_client.kafka.wire import Connections
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-PartitionKey: TypeAlias = tuple[str, int]
-Results: TypeAlias = dict[K, V | AquiferError]
+type PartitionKey = tuple[str, int]
+type Results[K, V] = dict[K, V | AquiferError]
 
 LATEST: Final = -1
 EARLIEST: Final = -2
@@ -96,7 +94,7 @@ class KafkaCluster:
 
     def __init__(
         self,
-        connections: "Connections[Security]",
+        connections: Connections[Security],
         seeds: Sequence[Address],
         timeout_s: float,
         hint: str,
@@ -281,7 +279,7 @@ class KafkaCluster:
 
         return await self.at_leaders(epochs, ask)
 
-    async def at_leaders(
+    async def at_leaders[V](
         self,
         partitions: Collection[PartitionKey],
         ask: Callable[[Address, list[PartitionKey]], Awaitable[Results[PartitionKey, V]]],
@@ -289,7 +287,7 @@ class KafkaCluster:
         """Calls `ask` with each leader and its partitions, and retries like `retrying`."""
         return await self._routed(partitions, self._leaders, ask)
 
-    async def at_coordinators(
+    async def at_coordinators[V](
         self,
         groups: Collection[str],
         ask: Callable[[Address, list[str]], Awaitable[Results[str, V]]],
@@ -297,7 +295,7 @@ class KafkaCluster:
         """Calls `ask` with each coordinator and its groups, and retries like `retrying`."""
         return await self._routed(groups, self._coordinators, ask)
 
-    async def retrying(
+    async def retrying[K, V](
         self, keys: Collection[K], attempt: Callable[[list[K]], Awaitable[Results[K, V]]]
     ) -> Results[K, V]:
         """Repeats an attempt with the keys that were unavailable, until the timeout has passed."""
@@ -314,7 +312,7 @@ class KafkaCluster:
             await asyncio.sleep(_BACKOFF.delay_s(failures))
         return results
 
-    async def _routed(
+    async def _routed[K, V](
         self,
         keys: Collection[K],
         locate: Callable[[list[K]], Awaitable[Results[K, Address]]],
@@ -432,7 +430,7 @@ def group_subject(group: str) -> str:
     return f"group {shortened(group)!r}"
 
 
-async def _for_each(keys: list[K], results: Awaitable[Results[K, V]]) -> Results[K, V]:
+async def _for_each[K, V](keys: list[K], results: Awaitable[Results[K, V]]) -> Results[K, V]:
     """Gives every key a result. The failure of a request is the result of each of its keys."""
     try:
         found = await results

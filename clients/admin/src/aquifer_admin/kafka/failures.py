@@ -1,7 +1,7 @@
 """Kafka's error codes as errors with a cause and a remedy. Only `UnavailableError` is worth a retry."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from aquifer_core.errors import (
     AquiferError,
@@ -19,8 +19,6 @@ from confluent_kafka import KafkaError
 if TYPE_CHECKING:
     from kio.schema.errors import ErrorCode
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 ErrorKind = tuple[type[AquiferError], ErrorReason | None, str]
 """The class, reason and remedy of an error."""
@@ -71,7 +69,7 @@ _KINDS: Final[Mapping[int, ErrorKind]] = {
 }
 
 
-def refusal(subject: str, code: "ErrorCode", message: str | None = None) -> AquiferError:
+def refusal(subject: str, code: ErrorCode, message: str | None = None) -> AquiferError:
     """Returns the error for a code in a response about a subject such as `group 'billing'`."""
     text = f"{subject}: {code.name.upper()}" + (f" ({message})" if message else "")
     other = _RETRIABLE if code.retriable else (InvalidRequestError, None, "see the broker's log")
@@ -91,7 +89,7 @@ def extended(error: AquiferError, text: str) -> AquiferError:
     return type(error)(f"{error.message}; {text}", reason=error.reason, metadata=error.metadata)
 
 
-def whole(results: Mapping[K, V | AquiferError]) -> dict[K, V]:
+def whole[K, V](results: Mapping[K, V | AquiferError]) -> dict[K, V]:
     """Returns the results, or raises the first that is an error."""
     found: dict[K, V] = {}
     for key, result in results.items():

@@ -4,7 +4,7 @@ import codecs
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 RAW: Final = "raw"
 UTF_8: Final = "utf-8"
@@ -14,7 +14,7 @@ _MARKS: Final = re.compile(b"^(?:%s)+" % codecs.BOM_UTF8)
 _AS_NUL: Final = "aquifer.nul"
 codecs.register_error(_AS_NUL, lambda error: ("\0", cast("UnicodeDecodeError", error).end))
 
-Line: TypeAlias = tuple[int, bytes | None, bytes | None]
+type Line = tuple[int, bytes | None, bytes | None]
 """The line's number, the key and the value."""
 
 

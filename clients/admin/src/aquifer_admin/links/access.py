@@ -116,7 +116,7 @@ def _key(quota: Quota) -> QuotaKey:
 def _is_copied(quota: Quota) -> bool:
     try:
         _key(quota).validate(float(math.ceil(quota.value)))
-    except (InvalidRequestError, OverflowError, ValueError):
+    except InvalidRequestError, OverflowError, ValueError:
         return False
     return True
 

@@ -6,7 +6,7 @@ its local log if there is none. It then deletes every segment below that offset.
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from aquifer_client.topic_metadata.records import Segment
 from aquifer_core.errors import InvalidConfigurationError
@@ -16,7 +16,7 @@ from aquifer_admin.kafka.cluster import EARLIEST_LOCAL, KafkaCluster
 from aquifer_admin.kafka.settings import Security, parse_addresses, security_of
 from aquifer_admin.metadata_topic.moving import FINISHED, PartitionKey, SegmentKey, partition_key
 
-Offsets: TypeAlias = Mapping[PartitionKey, int | None]
+type Offsets = Mapping[PartitionKey, int | None]
 """An offset for each partition; None for one whose leader did not answer."""
 
 COPYING_IS_ON: Final = (

@@ -72,7 +72,7 @@ async def await_moves(
     while True:
         try:
             snapshot = await session.metadata.snapshot()
-        except (UnavailableError, DeadlineExceededError):
+        except UnavailableError, DeadlineExceededError:
             if now_s() - unblocked_at_s > _PATIENCE_S:
                 raise
         else:

@@ -1,7 +1,6 @@
 """The sizes of replicas, as their brokers report them."""
 
 from collections.abc import Iterable
-from typing import TypeAlias
 
 from aquifer_core.config.topic import diskless_mode
 from aquifer_core.remote_log.local_log import LogQuery
@@ -11,7 +10,7 @@ from aquifer_admin.cluster.lookup import hosted_topics
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 
-Replica: TypeAlias = tuple[str, int, int]
+type Replica = tuple[str, int, int]
 """Topic, partition and broker id."""
 
 # Each description lists the log's leader epochs, and a response is limited to 4 MiB.

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from aquifer_core.cluster_metadata.topology import ConfigChange, TopicPartition
 from aquifer_core.config.declared import REPLICATION_FACTOR
@@ -16,9 +15,9 @@ from aquifer_admin.moves.proposal import Proposal
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import IN_TRASH, Snapshot
 
-OnProgress: TypeAlias = Callable[[Sequence[MoveInProgress]], None]
+type OnProgress = Callable[[Sequence[MoveInProgress]], None]
 """Gets the moves that are left."""
-Watcher: TypeAlias = Callable[[Sequence[MoveInProgress]], AbstractContextManager[OnProgress]]
+type Watcher = Callable[[Sequence[MoveInProgress]], AbstractContextManager[OnProgress]]
 """Gets the moves that have started, and is entered for as long as they are awaited."""
 
 

@@ -6,13 +6,12 @@ from abc import ABC, abstractmethod
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Container, Iterable
 from functools import cache
-from typing import TypeAlias
 
 from aquifer_admin.moves.draft import Draft
 
-_Step: TypeAlias = tuple[Draft, int, int]
+type _Step = tuple[Draft, int, int]
 """A partition, the broker that gives it, and the one that takes it."""
-_Pick: TypeAlias = Callable[[int, int], Draft | None]
+type _Pick = Callable[[int, int], Draft | None]
 """Chooses the partition for a giver and a taker."""
 
 

@@ -48,7 +48,7 @@ def as_time(value_ms: int | None) -> str:
         return "-"
     try:
         moment = datetime.fromtimestamp(value_ms / 1000, tz=UTC)
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return str(value_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 

@@ -22,7 +22,7 @@ from aquifer_admin.services.storage import Storage
 class StoredFiles(Protocol):
     """The WAL files of one namespace."""
 
-    def stream(self) -> AsyncGenerator[WalFile, None]:
+    def stream(self) -> AsyncGenerator[WalFile]:
         """Lists the files, without their partitions."""
 
     async def scan(self) -> Sequence[WalFile]:

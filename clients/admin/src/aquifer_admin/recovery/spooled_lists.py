@@ -7,15 +7,12 @@ import zlib
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from copy import copy
 from itertools import groupby, islice
-from typing import Final, Generic, NamedTuple, Self, TypeVar
+from typing import Final, NamedTuple, Self
 
 from aquifer_core.errors import PreconditionError
 
 _MEMORY_BYTES: Final = 4 * 1024**2
 _RUN_ITEMS: Final = 1000
-
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
 
 class _Run(NamedTuple):
@@ -48,7 +45,7 @@ class _File:
         return self._file.read(run.size_bytes)
 
 
-class SpooledLists(Mapping[K, list[T]], Generic[K, T]):
+class SpooledLists[K: Hashable, T](Mapping[K, list[T]]):
     """Maps keys to lists that are never empty. Each lookup decodes a new copy of its list."""
 
     def __init__(self, encode: Callable[[T], object], decode: Callable[..., T]) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.remote_log.origins import ANOTHER_PLUGIN, IMPORTED_UNCHECKED
@@ -13,13 +13,11 @@ from aquifer_admin.segments.lookup import find_manifest
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.in_turn import in_turn
 
-T = TypeVar("T")
-
 _SLOWEST_BYTES_PER_SECOND: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcomes(Generic[T]):
+class Outcomes[T]:
     """Results per segment.
 
     Attributes:
@@ -37,7 +35,7 @@ class Outcomes(Generic[T]):
     of_another_plugin: list[str] = field(default_factory=list)
 
 
-async def each_segment(
+async def each_segment[T](
     session: Session,
     segments: Sequence[RemoteLogSegmentMetadata],
     work: Callable[[RemoteLogSegmentMetadata], Awaitable[T]],

@@ -3,21 +3,19 @@
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from typing import Generic, ParamSpec, Self
+from typing import Self
 
 import grpc.aio
 
-from aquifer_admin.services.peer import Peer, Req, Res
-
-P = ParamSpec("P")
+from aquifer_admin.services.peer import Peer
 
 
 @dataclass(frozen=True, slots=True)
-class Unary(Generic[P, Req, Res]):
+class Unary[**P, Req, Res]:
     """A call with one response. See `Peer.ask`."""
 
     peer: Peer
-    method: "grpc.aio.UnaryUnaryMultiCallable[Req, Res]"
+    method: grpc.aio.UnaryUnaryMultiCallable[Req, Res]
     request: Callable[P, Req]
     once: bool = False
     timeout_s: float | None = None
@@ -40,11 +38,11 @@ class Unary(Generic[P, Req, Res]):
 
 
 @dataclass(frozen=True, slots=True)
-class Stream(Generic[P, Req, Res]):
+class Stream[**P, Req, Res]:
     """A call with a stream of responses. See `Peer.read`."""
 
     peer: Peer
-    method: "grpc.aio.UnaryStreamMultiCallable[Req, Res]"
+    method: grpc.aio.UnaryStreamMultiCallable[Req, Res]
     request: Callable[P, Req]
     timeout_s: float | None = None
 
@@ -53,7 +51,7 @@ class Stream(Generic[P, Req, Res]):
         async with self.open(*args, **fields) as responses:
             return [response async for response in responses]
 
-    def open(self, /, *args: P.args, **fields: P.kwargs) -> aclosing[AsyncGenerator[Res, None]]:
+    def open(self, /, *args: P.args, **fields: P.kwargs) -> aclosing[AsyncGenerator[Res]]:
         """The responses as they arrive. Leaving the block ends the call."""
         request = self.request(*args, **fields)
         return aclosing(self.peer.read(self.method, request, timeout_s=self.timeout_s))

@@ -1,15 +1,11 @@
 """Sequential processing of many items."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from aquifer_core.errors import AquiferError, UnavailableError
 
-S = TypeVar("S")
-T = TypeVar("T")
 
-
-async def in_turn(
+async def in_turn[S, T](
     subjects: Sequence[S], work: Callable[[S], Awaitable[T]]
 ) -> tuple[list[T], list[tuple[S, AquiferError]]]:
     """Runs `work` on each subject in order, keeping the other results if one fails.

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from typing import Final, TypeAlias
+from typing import Final
 
 from aquifer.metadata.v1 import access_control_service_pb2 as access_pb
 from aquifer.metadata.v1 import audit_service_pb2 as audit_pb
@@ -65,7 +65,7 @@ from aquifer_rpc.kafka_reports import ReportedBroker
 from aquifer_admin.services.calls import Stream, Unary
 from aquifer_admin.services.peer import Peer
 
-Snapshot: TypeAlias = topology.ClusterUpdate
+Snapshot = topology.ClusterUpdate
 """The brokers, topics and dynamic configs of a cluster at one moment."""
 _GAPS_PER_REQUEST: Final = 10_000
 _COUNTING_S: Final = 600.0

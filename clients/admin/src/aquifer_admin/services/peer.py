@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc.aio
 from aquifer_core.errors import AquiferError, ErrorReason, InternalError, PreconditionError
@@ -13,9 +13,6 @@ from aquifer_rpc.errors import is_connect_failure, is_handshake_failure, is_unim
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from aquifer_admin.services.sent_changes import SentChanges
-
-Req = TypeVar("Req")
-Res = TypeVar("Res")
 
 
 class Role(StrEnum):
@@ -58,7 +55,7 @@ class Peer:
     def _bind(self) -> None:
         """A typed client declares its calls here."""
 
-    async def ask(
+    async def ask[Req, Res](
         self,
         method: grpc.aio.UnaryUnaryMultiCallable[Req, Res],
         request: Req,
@@ -89,13 +86,13 @@ class Peer:
         self.note_call(method, request)
         return response
 
-    async def read(
+    async def read[Req, Res](
         self,
         method: grpc.aio.UnaryStreamMultiCallable[Req, Res],
         request: Req,
         *,
         timeout_s: float | None = None,
-    ) -> AsyncGenerator[Res, None]:
+    ) -> AsyncGenerator[Res]:
         """Calls a server-streaming RPC; the deadline holds for the whole stream.
 
         Raises:

@@ -8,7 +8,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any, Concatenate, ParamSpec
+from typing import Annotated, Any, Concatenate
 
 import typer
 from aquifer_core.errors import (
@@ -30,8 +30,6 @@ from aquifer_admin.terminal.help import PlainCommand
 from aquifer_admin.terminal.render import Report, emit, with_notices
 from aquifer_admin.terminal.units import seconds
 from aquifer_admin.trash.contents import hint_for
-
-P = ParamSpec("P")
 
 TopicIdOption = Annotated[
     str | None,
@@ -152,7 +150,7 @@ class StrictCommand(PlainCommand):
         return super().parse_args(ctx, args)
 
 
-def command(
+def command[**P](
     app: typer.Typer,
     name: str,
     *,

@@ -141,7 +141,7 @@ def _headers(record: Message) -> Document:
         # For a name that is not UTF-8 the client returns a broken list and leaves an exception set.
         # Python's optimised method call misses that, and the process crashes; `methodcaller` checks.
         headers = methodcaller("headers")(record) or []
-    except (SystemError, UnicodeDecodeError):
+    except SystemError, UnicodeDecodeError:
         return {"headers": None, "headers_error": "a header's name is not UTF-8"}
     return {"headers": [{"key": key, **_field("value", value)} for key, value in headers]}
 

@@ -10,7 +10,7 @@ from aquifer_rpc.errors import is_unimplemented
 
 from aquifer_admin.services.peer import cause
 from aquifer_admin.traces import protocol
-from aquifer_admin.traces.protocol import Query, Req, Res, Search
+from aquifer_admin.traces.protocol import Query, Search
 from aquifer_admin.traces.values import Activity, RelatedTrace, TraceDetail, TraceSummary
 
 
@@ -59,7 +59,7 @@ class TraceQueries:
         """Traces that share offsets, a segment, a WAL file or a span link with this one, oldest first."""
         return await self._ask(protocol.RELATED, trace_id)
 
-    async def _ask(self, query: Query[Req, Res], request: Req) -> Res:
+    async def _ask[Req, Res](self, query: Query[Req, Res], request: Req) -> Res:
         method = self._channel.unary_unary(
             f"/{protocol.SERVICE}/{query.name}",
             request_serializer=query.request.dump_json,

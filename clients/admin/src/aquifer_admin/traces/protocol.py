@@ -6,15 +6,12 @@ The console and the collector come from one installation, so this is not among t
 import hashlib
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from aquifer_rpc.auth.tokens import read_lines
 from pydantic import TypeAdapter
 
 from aquifer_admin.traces.values import Activity, RelatedTrace, TraceDetail, TraceSummary
-
-Req = TypeVar("Req")
-Res = TypeVar("Res")
 
 SERVICE: Final = "aquifer.standalone.TraceQueries"
 MAX_RESULTS: Final = 200
@@ -31,7 +28,7 @@ class Search:
 
 
 @dataclass(frozen=True, slots=True)
-class Query(Generic[Req, Res]):
+class Query[Req, Res]:
     """A method and the codecs of its messages. A request begins with the caller's `proof_of`, or an empty string."""
 
     name: str

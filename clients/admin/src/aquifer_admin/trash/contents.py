@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from aquifer.metadata.v1 import trash_service_pb2 as topics_pb2
 from aquifer.storage.v1.segment_trash_service_pb2 import TrashedSegments
@@ -21,7 +21,6 @@ from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata, Snapshot
 from aquifer_admin.trash.in_place import Starts, describe_leaders, read_starts
 
-_T = TypeVar("_T", "DeletedTopic", "DeletedSegments")
 GRACE_VARIABLE: Final = "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S"
 WHOLE_TRASH_S: Final = 24 * 3600.0
 """The deadline of a call that goes through all entries."""
@@ -229,7 +228,7 @@ def _segments(
     return _converted(DeletedSegments, found, is_own=is_own, offsets=offsets, start_offset=start)
 
 
-def _converted(kind: type[_T], message: Any, **values: Any) -> _T:
+def _converted[T: (DeletedTopic, DeletedSegments)](kind: type[T], message: Any, **values: Any) -> T:
     """Builds a value from the given fields, and from those that a message or its partition has under the same names."""
     names = [each.name for each in fields(kind)]
     sources = message, getattr(message, "partition", None)

@@ -140,7 +140,7 @@ async def change_text(session: Session, name: str, changes: Sequence[ConfigChang
         return None
     try:
         configs, _ = await session.metadata.alter_topic_configs(name, changes, validate_only=True)
-    except (InvalidRequestError, PreconditionError):
+    except InvalidRequestError, PreconditionError:
         return None
     if is_coordinated(topic.configs):
         # It may declare other values, to no effect.

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from aquifer_core.errors import (
     AquiferError,
@@ -31,7 +31,7 @@ from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 
-Choice: TypeAlias = Callable[[Sequence[Group]], Collection[PartitionKey]]
+type Choice = Callable[[Sequence[Group]], Collection[PartitionKey]]
 """Chooses the partitions in which the lag of some groups is measured."""
 
 _RETRY_S: Final = 2.0
@@ -156,7 +156,7 @@ class _NodeGroups:
         stored = await in_parallel(
             group_positions(self._session.metadata, group_id, names) for group_id in refusals
         )
-        groups = list(map(_stored_group, refusals, stored))
+        groups = list(map(_stored_group, refusals, stored, strict=True))
         existing = refusals.keys() if all(stored) else set(await self.ids())
         chosen = set(choose(groups))
         logs = await self._leaders_logs(chosen)

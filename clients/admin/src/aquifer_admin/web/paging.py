@@ -2,17 +2,14 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from aiohttp import web
 from aquifer_core.errors import InvalidRequestError
 
-T = TypeVar("T")
-U = TypeVar("U")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Page(Generic[T]):
+class Page[T]:
     """Part of a list. `number` and `first` count from 1."""
 
     rows: Sequence[T]
@@ -22,12 +19,12 @@ class Page(Generic[T]):
     first: int
     total: int
 
-    def of(self, rows: Sequence[U]) -> "Page[U]":
+    def of[U](self, rows: Sequence[U]) -> Page[U]:
         """Returns the same page with other rows, one for each of its own."""
         return replace(cast(Page[U], self), rows=rows)
 
 
-def page_of(
+def page_of[T](
     request: web.Request,
     rows: Sequence[T],
     size: int = 50,
@@ -41,7 +38,7 @@ def page_of(
     return numbered_page(rows, size, number, parameter)
 
 
-def numbered_page(rows: Sequence[T], size: int, number: int, parameter: str = "page") -> Page[T]:
+def numbered_page[T](rows: Sequence[T], size: int, number: int, parameter: str = "page") -> Page[T]:
     """The page with a number, or the nearest one that exists."""
     last_number = max(1, -(-len(rows) // size))
     number = min(max(1, number), last_number)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError
@@ -44,8 +44,6 @@ from aquifer_admin.web.history import TrafficHistory
 from aquifer_admin.web.plots import Plot, plots_of
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
 from aquifer_admin.web.traffic import Traffic, TrafficMeter
-
-T = TypeVar("T")
 
 _HEALTH_DEADLINE_S: Final = 2.0
 _LARGE_CLUSTER: Final = 2_000
@@ -239,13 +237,15 @@ class Queries(AbstractAsyncContextManager["Queries"]):
     def _wait_s(self) -> float:
         return SLOW_S if self._partitions >= _LARGE_CLUSTER else WAIT_S
 
-    async def _read_of_cluster(self, key: str, query: Callable[[], Awaitable[T]]) -> Reading[T]:
+    async def _read_of_cluster[T](self, key: str, query: Callable[[], Awaitable[T]]) -> Reading[T]:
         return await self._of_cluster.read(key, query, self._wait_s)
 
-    async def _read_of_topic(self, key: Hashable, query: Callable[[], Awaitable[T]]) -> Reading[T]:
+    async def _read_of_topic[T](
+        self, key: Hashable, query: Callable[[], Awaitable[T]]
+    ) -> Reading[T]:
         return await self._of_topics.read(key, query, self._wait_s)
 
-    async def _read_of_groups(
+    async def _read_of_groups[T](
         self, groups: Groups, key: Hashable, query: Callable[[], Awaitable[T]]
     ) -> Reading[T]:
         return await self._of_groups.read((type(groups), key), query, self._wait_s)

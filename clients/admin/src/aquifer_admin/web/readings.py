@@ -4,7 +4,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, replace
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import structlog
 from aquifer_core.concurrency.task_owner import TaskOwner
@@ -13,7 +13,6 @@ from aquifer_rpc.request_context import untraced
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
 FRESH_S: Final = 1.0
 """A result this young is used without asking again."""
@@ -33,7 +32,7 @@ _MAX_KEPT: Final = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reading(Generic[T]):
+class Reading[T]:
     """What a query returned or raised; neither before its first answer.
 
     Attributes:
@@ -53,7 +52,7 @@ class Reading(Generic[T]):
         return self.value is None and self.error is None
 
     @property
-    def current(self) -> "Reading[T]":
+    def current(self) -> Reading[T]:
         """This reading, or a missing one if it is stale. For results that would mislead, such as "up" or a lag of 0."""
         return Reading(is_pending=True) if self.is_stale else self
 
@@ -78,7 +77,7 @@ class Readings:
         """Cancels the queries that run."""
         await self._tasks.cancel()
 
-    async def read(
+    async def read[T](
         self, key: Hashable, query: Callable[[], Awaitable[T]], wait_s: float = WAIT_S
     ) -> Reading[T]:
         """The newest result to be had soon. A query outlives the page that started it."""

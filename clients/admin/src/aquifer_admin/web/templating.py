@@ -106,7 +106,7 @@ def _time(value_ms: float | None) -> str:
         return "-"
     try:
         return f"{datetime.fromtimestamp(value_ms / 1000, tz=UTC):%Y-%m-%d %H:%M:%S}"
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return str(value_ms)
 
 

@@ -56,7 +56,7 @@ class _Sample(NamedTuple):
     marks: Sequence[int]
 
     @classmethod
-    def of(cls, at_ms: int, marks: Iterable[_Mark]) -> "_Sample":
+    def of(cls, at_ms: int, marks: Iterable[_Mark]) -> _Sample:
         return cls(at_ms, array("q", [field for mark in marks for field in mark]))
 
 

@@ -6,7 +6,7 @@ import secrets
 import time
 from collections import OrderedDict
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.bounds.console import CONSOLE_SIGN_IN_TIME, CONSOLE_SIGN_INS
 from aquifer_core.errors import AquiferError, ErrorReason, UnavailableError
@@ -14,8 +14,6 @@ from aquifer_rpc.auth.tokens import TOKEN, shared_token_file
 from aquifer_rpc.request_context import despite_outdated_database, untraced
 
 from aquifer_admin.services.metadata import Metadata
-
-V = TypeVar("V")
 
 _RECHECK_S: Final = 5.0
 """As often as the services read their identities."""
@@ -103,7 +101,7 @@ def _digest(secret: str) -> bytes:
     return hashlib.sha256(secret.encode(errors="replace")).digest()
 
 
-def _remember(known: OrderedDict[bytes, V], key: bytes, value: V) -> None:
+def _remember[V](known: OrderedDict[bytes, V], key: bytes, value: V) -> None:
     known[key] = value
     known.move_to_end(key)
     if len(known) > CONSOLE_SIGN_INS.most:

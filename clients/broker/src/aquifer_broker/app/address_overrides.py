@@ -36,7 +36,7 @@ class AddressOverrides:
             try:
                 (address,) = _addresses(host, socket.AI_NUMERICHOST)
                 self._by_address[address] = count
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 self._by_name[host] = count
         self._resolved = {name: self._resolved.get(name, set()) for name in self._by_name}
         self._apply()

@@ -37,11 +37,11 @@ class Components:
     peer_requests: PeerDispatcher
     departure: Departure
     withdrawal: Withdrawal | None
-    votes: "CoordinatorVotes | None"
-    tiering: "TieringComponents | None"
-    metadata_topic: "MetadataTopicKeeper | None"
+    votes: CoordinatorVotes | None
+    tiering: TieringComponents | None
+    metadata_topic: MetadataTopicKeeper | None
     broker_log_address: str
-    read_replica: "ReadReplica | None" = None
+    read_replica: ReadReplica | None = None
 
 
 async def start_components(

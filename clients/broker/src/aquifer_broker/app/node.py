@@ -117,7 +117,7 @@ class BrokerNode:
         self._start_up: asyncio.Timeout | None = None
         self._running = AsyncExitStack()
 
-    async def __aenter__(self) -> "BrokerNode":
+    async def __aenter__(self) -> BrokerNode:
         if not (self.config.log_dirs or self.config.is_stateless):
             raise missing_setting(
                 "log.dirs",

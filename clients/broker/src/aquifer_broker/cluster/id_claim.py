@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
 from itertools import count
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import structlog
 from aquifer_core.cluster_metadata.topology import HELD_UNTIL
@@ -21,7 +21,6 @@ from aquifer_broker.log.manager import LogManager
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
 RENEWALS_PER_LEASE: Final = 3
 _HELD_RETRY_S: Final = 0.25
@@ -72,7 +71,7 @@ class BrokerIdClaim:
         )
 
 
-async def acquire_id(attempt: Callable[[], Awaitable[T]]) -> T:
+async def acquire_id[T](attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeats an allocation, claim or registration through outages, and until the lease of a dead process has expired.
 
     Raises:

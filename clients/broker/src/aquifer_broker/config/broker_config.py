@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Annotated, Any, Final, Self, TypeVar
+from typing import Annotated, Any, Final, Self
 
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
 from aquifer_core.cluster_metadata.links import CLIENT_SETTINGS
@@ -32,7 +32,6 @@ from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 from aquifer_broker.protocol.listener.admission import ConnectionLimits
 
-_Settings = TypeVar("_Settings")
 _EVERYWHERE: Final = ("0.0.0.0", "::")
 
 
@@ -148,7 +147,7 @@ class BrokerConfig:
             log_defaults=parse_server_defaults(properties),
         )
 
-    def read(self, settings: type[_Settings]) -> _Settings:
+    def read[Settings](self, settings: type[Settings]) -> Settings:
         """A component's settings, from the keys that its fields name."""
         return settings(**fields_from(settings, self.values))
 

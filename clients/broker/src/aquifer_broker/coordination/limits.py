@@ -3,13 +3,11 @@
 import asyncio
 from collections.abc import AsyncIterator, Hashable, Iterable
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.bounds.bound import Bound
 from aquifer_core.bounds.coordination import COORDINATOR_MEMORY, MEMBER_NAME
 from kio.schema.errors import ErrorCode
-
-T = TypeVar("T")
 
 MAX_STORED_ID_LENGTH: Final = 1 << 18
 """A longer id cannot compress enough to fit PostgreSQL's index, so none was ever stored."""
@@ -76,7 +74,7 @@ def empty_group_bytes(group_id: str) -> int:
     return 1_000 + len(group_id.encode())
 
 
-async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
+async def in_turns[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yields the items, with pauses in which the broker serves other requests."""
     for number, item in enumerate(items, 1):
         yield item

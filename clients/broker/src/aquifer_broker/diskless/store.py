@@ -5,7 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 from aquifer_client import RemoteRoleConfig
@@ -23,7 +23,6 @@ from aquifer_rpc.channel import connect
 
 logger = structlog.get_logger(__name__)
 
-_T = TypeVar("_T")
 _ZONE_TIMEOUT_S: Final = 5.0
 _AVOID_S: Final = 10.0
 # Also covers the time in which a broker that is cut off withdraws.
@@ -46,7 +45,7 @@ class ZonePreferringStore:
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
         return await self._call(lambda store: store.read(file, position, size))
 
-    async def _call(self, operation: Callable[[WalStore], Awaitable[_T]]) -> _T:
+    async def _call[T](self, operation: Callable[[WalStore], Awaitable[T]]) -> T:
         if time.monotonic() >= self._avoid_until_s:
             try:
                 async with asyncio.timeout(_ZONE_TIMEOUT_S):
@@ -85,13 +84,13 @@ class PatientStore:
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
         return await self._call(lambda: self.direct.read(file, position, size))
 
-    async def _call(self, operation: Callable[[], Awaitable[_T]]) -> _T:
+    async def _call[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         started_s = self._started_s[operation] = time.monotonic()
         try:
             while True:
                 try:
                     result = await operation()
-                except (RemoteResourceNotFoundError, CorruptDataError):
+                except RemoteResourceNotFoundError, CorruptDataError:
                     raise
                 except AquiferError as error:
                     self._failing_since_s = min(self._failing_since_s, time.monotonic())

@@ -75,10 +75,10 @@ class WriteRequest:
     span: trace.Span = trace.INVALID_SPAN
     on_failure: Callable[[], None] | None = None
     is_arriving: bool = False
-    _open: dict["Write", None] = field(default_factory=dict, init=False)
+    _open: dict[Write, None] = field(default_factory=dict, init=False)
     _timer: asyncio.TimerHandle | None = field(default=None, init=False)
     _done: asyncio.Future[None] | None = field(default=None, init=False)
-    _writers: dict["WalWriter", None] = field(default_factory=dict, init=False)
+    _writers: dict[WalWriter, None] = field(default_factory=dict, init=False)
 
     def seal(self) -> asyncio.Future[None]:
         """Ends the request, once, after its last batch. The future is done when all have a result, and must not be cancelled."""
@@ -89,14 +89,14 @@ class WriteRequest:
             writer.review_soon()
         return self._done
 
-    def track(self, writes: Iterable["Write"], writer: "WalWriter") -> None:
+    def track(self, writes: Iterable[Write], writer: WalWriter) -> None:
         """Notes that a writer buffers batches, and starts the request's timer."""
         self._writers[writer] = None
         if not self._open:
             self._timer = asyncio.get_running_loop().call_at(self.deadline_s, self._time_out)
         self._open.update(dict.fromkeys(writes))
 
-    def untrack(self, write: "Write") -> None:
+    def untrack(self, write: Write) -> None:
         """Notes that a batch has its result, and completes the request after the last."""
         del self._open[write]
         if not self._open and self._timer is not None:
@@ -119,7 +119,7 @@ class _File:
     """
 
     opened_s: float
-    batches: list[tuple["Write", bytes]] = field(default_factory=list)
+    batches: list[tuple[Write, bytes]] = field(default_factory=list)
     requests: dict[WriteRequest, None] = field(default_factory=dict)
     size_bytes: int = 0
     without_result: int = 0

@@ -1,14 +1,11 @@
 """Collects the logs that have changed, so that periodic work skips the idle ones."""
 
 from functools import partial
-from typing import Generic, TypeVar
 
 from aquifer_broker.log.waiters import LogWaiters
 
-K = TypeVar("K")
 
-
-class ChangedLogs(Generic[K]):
+class ChangedLogs[K]:
     """The keys of the watched logs that have changed since they were last taken. A busy log costs one callback per `take`."""
 
     def __init__(self) -> None:

@@ -3,12 +3,9 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
-async def on_disk(work: Callable[..., _T], *args: object) -> _T:
+async def on_disk[T](work: Callable[..., T], *args: object) -> T:
     """Runs work in a thread and waits for it to finish, even if the caller is cancelled.
 
     A thread cannot be interrupted, and returning early would allow concurrent access to its files.

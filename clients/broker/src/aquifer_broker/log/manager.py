@@ -665,7 +665,7 @@ class LogManager:
             await log.retire()
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
-        except (LogStorageError, TooManyOpenFilesError):
+        except LogStorageError, TooManyOpenFilesError:
             # If a missing dir returns, its log is a stray; a renamed log is deleted at the next
             # start.
             return None

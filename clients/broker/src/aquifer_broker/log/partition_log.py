@@ -96,7 +96,7 @@ class PartitionLog(Log):
         config: LogConfig,
         resources: LogResources,
         checkpoints: LogCheckpoints | None = None,
-    ) -> "PartitionLog":
+    ) -> PartitionLog:
         """Loads or creates the log in a directory, recovering it unless it was closed cleanly.
 
         It counts as replicated until `set_replicated` says otherwise.

@@ -1,11 +1,11 @@
 """What it means to a broker that a topic is in the trash. Other modules do not test for that, and use a `Presence` instead."""
 
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.ids import KafkaUuid
 
-Slot: TypeAlias = str | KafkaUuid
+type Slot = str | KafkaUuid
 
 
 class Presence(NamedTuple):

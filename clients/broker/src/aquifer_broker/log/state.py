@@ -72,7 +72,7 @@ class LogState(BaseState):
             yield segment
             segment = self.segments.following(segment)
 
-    def switch_to_files_of(self, copy: "LogState") -> None:
+    def switch_to_files_of(self, copy: LogState) -> None:
         """Switches the log to the files of a copy, keeping its in-memory state."""
         self.directory, self.segments, self.finished = copy.directory, copy.segments, []
         self.segments.active.update_config(self.config)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.concurrency.keyed_locks import KeyedLocks
@@ -36,7 +36,7 @@ class TopicFates(NamedTuple):
     gone: Collection[KafkaUuid]
 
 
-AskFates: TypeAlias = Callable[[Collection[KafkaUuid]], Awaitable[TopicFates]]
+type AskFates = Callable[[Collection[KafkaUuid]], Awaitable[TopicFates]]
 
 
 async def close_for_trash(log: PartitionLog) -> bool:

@@ -103,7 +103,7 @@ class _Connection(asyncio.BufferedProtocol):
 class _Lane:
     """Implements `Peer`."""
 
-    def __init__(self, client: "PeerClient", broker_id: int) -> None:
+    def __init__(self, client: PeerClient, broker_id: int) -> None:
         self._client = client
         self._broker_id = broker_id
         self._connection: _Connection | None = None

@@ -57,10 +57,10 @@ class Server(Protocol):
     max_request_bytes: int
     turns: WriteScheduler
 
-    def adopt(self, connection: "KafkaChannel") -> None:
+    def adopt(self, connection: KafkaChannel) -> None:
         """Starts the worker of a new connection."""
 
-    def forget(self, connection: "KafkaChannel") -> None:
+    def forget(self, connection: KafkaChannel) -> None:
         """Removes a closed connection."""
 
 

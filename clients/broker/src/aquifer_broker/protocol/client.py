@@ -4,12 +4,10 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 ANONYMOUS: Final = "User:ANONYMOUS"
 
-T = TypeVar("T")
-U = TypeVar("U")
 
 MAX_PENDING_WEIGHT: Final = 4096
 """A connection starts no request while its unsent responses weigh this much."""
@@ -151,7 +149,7 @@ class Client:
 
 
 @dataclass(frozen=True, slots=True)
-class Deferred(Generic[T]):
+class Deferred[T]:
     """The result of a request whose ordered part is done, so that the connection's next request of the same API may start.
 
     `complete` is awaited once all earlier responses are sent. It must only wait for work that is already running, and have a deadline.
@@ -161,7 +159,7 @@ class Deferred(Generic[T]):
     complete: Callable[[], Awaitable[T]]
     weight: int = DEFAULT_WEIGHT
 
-    def then(self, convert: Callable[[T], U]) -> "Deferred[U]":
+    def then[U](self, convert: Callable[[T], U]) -> Deferred[U]:
         """The same wait, with its result converted."""
 
         async def converted() -> U:

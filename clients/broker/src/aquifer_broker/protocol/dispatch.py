@@ -4,13 +4,12 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, Generic, Protocol
+from typing import Any, Final, Protocol
 
 import structlog
 from aquifer_core.bounds.requests import RESPONSE_BYTES, RESPONSE_ELEMENTS
 from aquifer_core.errors import InvalidRequestError
 from kio.schema.errors import ErrorCode
-from typing_extensions import TypeVar
 
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.client import MAX_PENDING_WEIGHT, Client, Deferred, Reply
@@ -52,11 +51,9 @@ _Header = tuple[ApiKey, int, int]
 Answer = dict[str, Any]
 """A response in the newest version's field names, see `protocol.entities`."""
 
-Body = TypeVar("Body", default=Any)
-
 
 @dataclass(frozen=True, slots=True)
-class Call(Generic[Body]):
+class Call[Body = Any]:
     """A request and its client. A handler that selects topics itself must apply `allows_topic`, if set.
 
     A handler that spends more than a few microseconds on each element of a request pauses through `pace`.

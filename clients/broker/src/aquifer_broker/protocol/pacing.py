@@ -10,14 +10,11 @@ import functools
 import time
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Hashable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.errors import InvalidRequestError
 
 from aquifer_broker.protocol.client import Client
-
-T = TypeVar("T")
-U = TypeVar("U")
 
 SLICE_S: Final = 0.02
 MAX_WORKING: Final = 3
@@ -58,7 +55,7 @@ class Pacer:
         if self._runner is not client:
             self._runner, self._running_since_s = client, time.perf_counter()
 
-    async def turn(self, pace: "Pace", *, admit: bool) -> None:
+    async def turn(self, pace: Pace, *, admit: bool) -> None:
         """Waits for a turn; with `admit`, first for a place among the long requests."""
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if admit and not pace.is_admitted:
@@ -70,7 +67,7 @@ class Pacer:
         self._runner = None
         self.start_slice(pace.client)
 
-    async def in_thread(self, pace: "Pace", work: Callable[[], T]) -> T:
+    async def in_thread[T](self, pace: Pace, work: Callable[[], T]) -> T:
         """Runs one piece of work at a time, because each thread competes with the loop for the GIL."""
         self._working[pace] += 1
         try:
@@ -79,7 +76,7 @@ class Pacer:
         finally:
             self._leave(pace)
 
-    async def keeping_admission(self, pace: "Pace", work: Awaitable[T], max_s: float) -> T:
+    async def keeping_admission[T](self, pace: Pace, work: Awaitable[T], max_s: float) -> T:
         """Awaits `work`, during which the request counts as admitted for up to `max_s`, even while it waits for something else."""
         self._working[pace] += 1
         leave = functools.cache(lambda: self._leave(pace))  # only once
@@ -90,7 +87,7 @@ class Pacer:
             timer.cancel()
             leave()
 
-    def _leave(self, pace: "Pace") -> None:
+    def _leave(self, pace: Pace) -> None:
         self._working[pace] -= 1
         if not self._working[pace]:
             del self._working[pace]
@@ -99,7 +96,7 @@ class Pacer:
     def _end_iteration(self) -> None:
         self._runner = None
 
-    def _enqueue(self, pace: "Pace", granted: asyncio.Future[None]) -> None:
+    def _enqueue(self, pace: Pace, granted: asyncio.Future[None]) -> None:
         self._turns.append((pace if pace.is_admitted else None, granted))
         if pace.is_admitted:
             self._working[pace] += 1
@@ -149,7 +146,7 @@ class Pace:
         self.is_read_only = False
 
     @staticmethod
-    def alone() -> "Pace":
+    def alone() -> Pace:
         """Returns a pace with a pacer of its own, for a request that did not come through a listener."""
         return Pace(Pacer(), Client(host="", port=0, listener=""))
 
@@ -169,7 +166,7 @@ class Pace:
         if self._pacer.is_spent(self.client):
             await self.turn()
 
-    async def map(self, function: Callable[[T], U], items: Iterable[T]) -> list[U]:
+    async def map[T, U](self, function: Callable[[T], U], items: Iterable[T]) -> list[U]:
         """Applies a quick function to each item, with pauses. `items` must not change meanwhile."""
         results: list[U] = []
         for item in items:
@@ -178,7 +175,7 @@ class Pace:
                 await self.pause()
         return results
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         """Runs long work that cannot pause and reads nothing that the loop changes."""
         if not self.is_admitted:
             await self.turn()

@@ -207,7 +207,7 @@ def _write_tags(out: Output, fields: Mapping[int, _Field], values: Mapping[str, 
         out.write(data)
 
 
-def _default(field: "dataclasses.Field[Any]", write: Writer) -> bytes | None:
+def _default(field: dataclasses.Field[Any], write: Writer) -> bytes | None:
     value: Any = field.default
     if field.name == "throttle_time":
         value = 0

@@ -126,7 +126,7 @@ class SourceClient:
             ]
 
         async def of_nodes(
-            manager: "RemoteLogManagerServiceAsyncStub",
+            manager: RemoteLogManagerServiceAsyncStub,
         ) -> list[tuple[TopicIdPartition, MeasuredEnd]]:
             request = DescribeLogEndsRequest(partitions=map(tip_to_pb, partitions))
             response = await call_unary(

@@ -166,7 +166,7 @@ class SourceProbe:
         with _asking(_MANAGER):
             try:
                 return (await self._manager.plan_fetch(request, _DEADLINE_S, fresh=fresh)).segment
-            except (OffsetOutOfRangeError, QuotaExceededError):
+            except OffsetOutOfRangeError, QuotaExceededError:
                 return None
 
     async def _oldest(self, tip: TopicIdPartition) -> RemoteLogSegmentMetadata | None:

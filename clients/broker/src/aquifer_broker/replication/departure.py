@@ -157,5 +157,5 @@ class Departure:
         try:
             async with asyncio.timeout(_ANSWER_S):
                 return Intent(bytes(await peer.call(RequestKind.DESCRIBE_INTENT, b"")))
-        except (UnavailableError, TimeoutError):
+        except UnavailableError, TimeoutError:
             return None

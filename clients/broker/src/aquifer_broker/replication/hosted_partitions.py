@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.gaps import Gap, offsets_text
@@ -41,8 +41,6 @@ from aquifer_broker.replication.tail_readers import TailReaders
 
 logger = structlog.get_logger(__name__)
 
-_P = TypeVar("_P", bound=Partition)
-_T = TypeVar("_T")
 _RETRY_S: Final = 1.0
 _INTERVAL_S: Final = 60.0
 _HIDDEN_WAIT_S: Final = 10.0
@@ -167,7 +165,7 @@ class HostedPartitions:
         """Those of `hosted` that periodic work may concern, which those of deleted classic topics do not."""
         return tuple(self._tended.values())
 
-    def _add(self, hosted: _P) -> _P:
+    def _add[P: Partition](self, hosted: P) -> P:
         key = _key_of(hosted.topic_id_partition, hosted.log.config)
         self._hosted[key] = hosted
         if hosted.log.config.presence.has_clients or hosted.log.tiering_enabled:
@@ -737,7 +735,7 @@ class HostedPartitions:
         return True
 
 
-async def _for_each(items: Iterator[_T], apply: Callable[[_T], Awaitable[None]]) -> None:
+async def _for_each[T](items: Iterator[T], apply: Callable[[T], Awaitable[None]]) -> None:
     async def work() -> None:
         for count, item in enumerate(items, 1):
             await apply(item)
@@ -752,7 +750,7 @@ def _key_of(partition: TopicIdPartition, config: LogConfig) -> tuple[Slot, int]:
     return config.presence.slot(partition.topic_id, partition.topic), partition.partition
 
 
-def _in_epoch(hosted: _P, expected_epoch: int) -> _P | ErrorCode:
+def _in_epoch[P: Partition](hosted: P, expected_epoch: int) -> P | ErrorCode:
     if expected_epoch in (-1, hosted.leader_epoch):
         return hosted
     if expected_epoch < hosted.leader_epoch:

@@ -44,7 +44,7 @@ class PartitionContext:
     now_s: Callable[[], float]
     live_epoch: Callable[[int], int | None]
     submit_isr: SubmitIsr
-    on_role_changed: Callable[["Partition"], None]
+    on_role_changed: Callable[[Partition], None]
     on_isr_changed: Callable[[int, int], None]
     is_withdrawing: Callable[[], bool] = lambda: False
 

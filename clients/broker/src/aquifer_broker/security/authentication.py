@@ -35,7 +35,7 @@ class Authenticator:
         config: SecurityConfig,
         users: Mapping[str, StaticUsers],
         cache: AccessCache,
-        oauth: "OAuth | None" = None,
+        oauth: OAuth | None = None,
     ) -> None:
         self._config = config
         self._users = users
@@ -51,7 +51,7 @@ class Authenticator:
             client.principal = None
             try:
                 subject = subject_of(certificate)
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 _reject(client, ANONYMOUS, "the certificate's subject is unreadable")
                 return
             client.principal = listener.mapper.principal(subject)

@@ -41,7 +41,7 @@ class SaslExchange:
             return (
                 self._plain(text) if self.mechanism == "PLAIN" else self._scram_step(text).encode()
             )
-        except (ValueError, ScramException):
+        except ValueError, ScramException:
             return None
 
     def _plain(self, text: str) -> bytes | None:
@@ -102,6 +102,6 @@ async def log_in(
         client.set_server_first((await send(client.get_client_first())).auth_bytes.decode())
         last = await send(client.get_client_final())
         client.set_server_final(last.auth_bytes.decode())
-    except (ValueError, ScramException):
+    except ValueError, ScramException:
         raise failure from None
     return millis(last.session_lifetime)

@@ -70,7 +70,7 @@ class _Range:
     def is_available(self) -> bool:
         return not self.complete and self.holder is None
 
-    def matches(self, other: "_Range") -> bool:
+    def matches(self, other: _Range) -> bool:
         if self.complete or other.complete:
             return self.complete and other.complete
         same_lock = (self.holder, self.deadline_ms) == (other.holder, other.deadline_ms)

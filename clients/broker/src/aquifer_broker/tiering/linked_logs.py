@@ -44,7 +44,7 @@ class _Followed:
         wanted_in: The earliest pass that will do for those who wait.
     """
 
-    logs: "LinkedLogs"
+    logs: LinkedLogs
     partition: LinkedPartition
     extent: SourceRange | None = None
     current_in: int = 0

@@ -127,7 +127,7 @@ class TieringComponents:
             self._announcer.limit_copies(None if bytes_per_s == LONG_MAX else bytes_per_s)
             self._reading.reconfigure(config)
 
-    async def __aenter__(self) -> "TieringComponents":
+    async def __aenter__(self) -> TieringComponents:
         """Starts the components.
 
         Raises:

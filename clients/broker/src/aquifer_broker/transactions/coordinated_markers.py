@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from itertools import starmap
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import structlog
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
@@ -30,8 +30,6 @@ EndTransaction = Callable[
     [int, Sequence[LogKey], EndRequest, Sequence[LogEnd]], Awaitable[list[Result]]
 ]
 """Has the owner of a shard write markers to its logs, after notices of those in other shards."""
-
-K = TypeVar("K")
 
 
 class Journal(NamedTuple):
@@ -83,7 +81,7 @@ class CoordinatedMarkers:
             return dict.fromkeys(partitions, MarkerResult(ErrorCode.coordinator_not_available))
         return await self.end(request, kept)
 
-    async def end(
+    async def end[K](
         self, request: MarkerRequest, logs: Mapping[K, ShardLog], marked: Iterable[ShardLog] = ()
     ) -> dict[K, MarkerResult]:
         """Sends the markers to all shards at once, in one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may be later.
@@ -129,7 +127,7 @@ class CoordinatedMarkers:
             return None
         return [(key, offset) for key, offset in zip(keys, offsets, strict=True) if offset > 0]
 
-    async def _end_in_shard(
+    async def _end_in_shard[K](
         self,
         request: MarkerRequest,
         shard: int,

@@ -87,7 +87,7 @@ class GrpcJournalStore:
         request = pb.RequireRoundRequest(shard=shard, sequence=sequence)
         await call_unary(self._stub.RequireRound, request, deadline_s=_DEADLINE_S, retry=False)
 
-    async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
+    async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round]:
         request = pb.ListRoundsRequest(shard=shard, after=after)
         responses = call_stream(self._stub.ListRounds, request, deadline_s=_BULK_DEADLINE_S)
         async with aclosing(responses):
@@ -121,7 +121,7 @@ class GrpcJournalStore:
             items=len(checkpoint.logs) + len(checkpoint.amended) + len(checkpoint.chunks),
         )
 
-        async def parts() -> AsyncGenerator[pb.PutCheckpointRequest, None]:
+        async def parts() -> AsyncGenerator[pb.PutCheckpointRequest]:
             for piece in pack_checkpoint(checkpoint):
                 part = pb.PutCheckpointRequest(packed=piece)
                 part.MergeFrom(common)

@@ -16,6 +16,6 @@ def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
         # The version comes first, and later versions only append fields.
         _check(memoryview(assignment), 2)
         parsed, _ = entity_reader(ConsumerProtocolAssignment)(assignment, 2)
-    except (SerialError, ValueError, IndexError, struct.error, ArrayTooLongError):
+    except SerialError, ValueError, IndexError, struct.error, ArrayTooLongError:
         return []
     return [(topic.topic, n) for topic in parsed.assigned_partitions for n in topic.partitions]

@@ -1,10 +1,10 @@
 """The address of a broker, and the errors of reaching one. Unlike `wire`, this module is quick to import."""
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from aquifer_core.errors import ErrorReason, InvalidRequestError, UnavailableError
 
-Address: TypeAlias = tuple[str, int]
+type Address = tuple[str, int]
 
 CLIENT_ID: Final = "aquifer"
 

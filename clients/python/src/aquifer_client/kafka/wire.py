@@ -16,7 +16,7 @@ import typing
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from types import SimpleNamespace
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from aiokafka import errors  # type: ignore[import-untyped]
 from aiokafka.conn import OAuthAuthenticator  # type: ignore[import-untyped]
@@ -92,10 +92,7 @@ class Login(Protocol):
     aiokafka: dict[str, Any]
 
 
-L = TypeVar("L", bound=Login)
-
-
-class Connections(Generic[L]):
+class Connections[L: Login]:
     """One connection per address, opened on first use and after a failure."""
 
     def __init__(
@@ -145,7 +142,7 @@ class Connections(Generic[L]):
         if closing := [connection.close() for connection in self._open.values()]:
             await asyncio.wait(closing, timeout=1.0)
 
-    async def _send(self, address: Address, request: "_Request") -> Any:
+    async def _send(self, address: Address, request: _Request) -> Any:
         # With a deadline of its own, so that the broker is not blamed for the provider.
         token = await self._tokens.token(self._timeout_s) if self._tokens else None
         async with asyncio.timeout(self._timeout_s):
@@ -240,7 +237,7 @@ class Connections(Generic[L]):
 class _Connection(ProbedConnection):
     token: str | None = None
 
-    def authenticator_oauth(self) -> "_OAuthExchange":
+    def authenticator_oauth(self) -> _OAuthExchange:
         return _OAuthExchange(sasl_oauth_token_provider=self._sasl_oauth_token_provider)
 
 
@@ -261,7 +258,7 @@ class _Request:
         self._title = name.title().replace("_", "")
         self._fields = fields
 
-    def prepare(self, versions: Mapping[int, tuple[int, int]]) -> "_Request":
+    def prepare(self, versions: Mapping[int, tuple[int, int]]) -> _Request:
         lowest, highest = versions.get(self.API_KEY, (0, -1))
         usable = [version for version in _VERSIONS[self._name] if lowest <= version <= highest]
         if not usable:

@@ -128,6 +128,6 @@ def _opening(store: str) -> AbstractContextManager[None]:
 def _refusing(name: str, problem: str) -> Iterator[None]:
     try:
         yield
-    except (ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, TypeError, UnsupportedAlgorithm, x509.InvalidVersion:
         # The library's text may quote bytes of a key.
         raise invalid(name, problem) from None

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 
@@ -15,7 +15,6 @@ from aquifer_client.topic_metadata.partition_view import SCHEMA, SCHEMA_VERSION
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
 _UNUSABLE: Final = tuple(
     f"SQLITE_{name}" for name in ("BUSY", "CANTOPEN", "FULL", "IOERR", "READONLY")
@@ -38,7 +37,7 @@ class CacheFile:
         self._topic_id = ""
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="metadata-cache")
 
-    async def run(self, topic_id: str, work: Callable[[sqlite3.Connection], T]) -> T:
+    async def run[T](self, topic_id: str, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run a transaction on the cache of a metadata topic.
 
         Raises:
@@ -52,7 +51,7 @@ class CacheFile:
         self._thread.shutdown(wait=False)
         await asyncio.shield(asyncio.wrap_future(closing))
 
-    def _run(self, topic_id: str, work: Callable[[sqlite3.Connection], T]) -> T:
+    def _run[T](self, topic_id: str, work: Callable[[sqlite3.Connection], T]) -> T:
         try:
             with self._open(topic_id) as database:
                 return work(database)

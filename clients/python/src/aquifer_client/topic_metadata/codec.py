@@ -1,7 +1,7 @@
 """Encodes and decodes `__remote_log_metadata` records in the format of Kafka's RemoteLogMetadataSerde."""
 
 from io import BytesIO
-from typing import Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
@@ -12,8 +12,6 @@ from kio.serial.errors import SerialError
 from kio.static.primitive import i8, i32, i64, uvarint
 
 from aquifer_client.topic_metadata.records import PartitionDelete, Record, Segment, State, Update
-
-T = TypeVar("T")
 
 _FRAME_VERSION: Final = 1
 _MESSAGE_VERSION: Final = 0
@@ -36,7 +34,7 @@ class _Reader:
         self._data = data
         self._position = 0
 
-    def __call__(self, read: readers.Reader[T]) -> T:
+    def __call__[T](self, read: readers.Reader[T]) -> T:
         try:
             value, size = read(self._data, self._position)
         except (SerialError, ValueError) as error:

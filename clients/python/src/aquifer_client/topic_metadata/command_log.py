@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import astuple, dataclass
 from functools import partial
-from typing import Final, Self, TypeAlias, TypeVar
+from typing import Final, Self
 
 import structlog
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
@@ -44,12 +44,11 @@ from aquifer_client.topic_metadata.partition_view import PAGE_SIZE, PartitionVie
 from aquifer_client.topic_metadata.records import Segment, Update
 from aquifer_client.topic_metadata.replay import apply_command
 
-__all__ = ["CommandLog", "T", "gather_all"]
+__all__ = ["CommandLog", "gather_all"]
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T")
-Command: TypeAlias = tuple[pb.MetadataCommand, Segment | Update | None]
+type Command = tuple[pb.MetadataCommand, Segment | Update | None]
 
 _HEADER: Final = "aquifer"
 _BACKOFF: Final = Backoff.between(0.05, 1.0)
@@ -114,7 +113,7 @@ class CommandLog:
     async def __aexit__(self, *_: object) -> None:
         await self._running.aclose()
 
-    async def read(self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
+    async def read[T](self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
         """Query a state that includes every write completed before the call."""
 
         async def attempt(topic: TopicInfo) -> T:
@@ -152,7 +151,7 @@ class CommandLog:
         """Append commands and raise the first rejection. Commands are idempotent, so a retry may append them twice."""
         await self._write(lambda topic: _source(topic, tip), commands)
 
-    async def broadcast(self, topic: TopicInfo, kind: "pb.CommandKind.ValueType") -> None:
+    async def broadcast(self, topic: TopicInfo, kind: pb.CommandKind.ValueType) -> None:
         """Append a header or a seal to every source."""
 
         async def write(source: int) -> None:
@@ -183,7 +182,7 @@ class CommandLog:
             if first is not None:
                 raise first
 
-    async def _retry(self, attempt: Callable[[TopicInfo], Awaitable[T]]) -> T:
+    async def _retry[T](self, attempt: Callable[[TopicInfo], Awaitable[T]]) -> T:
         failure: AquiferError = not_ready("this process is still catching up with it")
         failures = 0
         try:
@@ -317,7 +316,7 @@ def _command(record: Record) -> pb.MetadataCommand:
         return pb.MetadataCommand()
 
 
-def _marker(topic: TopicInfo, kind: "pb.CommandKind.ValueType") -> Command:
+def _marker(topic: TopicInfo, kind: pb.CommandKind.ValueType) -> Command:
     return pb.MetadataCommand(kind=kind, topic_id=str(topic.topic_id)), None
 
 

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from aiokafka.errors import KafkaError, for_code  # type: ignore[import-untyped]
 from aiokafka.protocol.fetch import FetchRequest  # type: ignore[import-untyped]
@@ -37,8 +37,8 @@ _CONNECT_TIMEOUT_S: Final = 5.0
 _FETCH_BYTES: Final = 256 << 10
 _LATEST = _ALL_REPLICAS = _CONSUMER = -1
 
-_Address: TypeAlias = tuple[str, int]
-_Route: TypeAlias = tuple[_Address, bool]
+type _Address = tuple[str, int]
+type _Route = tuple[_Address, bool]
 """A broker's address, and whether the connection is for appends. They wait for replication, so they have their own."""
 
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
 from aquifer.metadata.v1.metadata_topic_service_pb2 import GetPartitionDeletionRequest
@@ -45,8 +45,6 @@ from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.partition_view import PartitionView, decode_segment
 from aquifer_client.topic_metadata.records import Segment, Update
-
-T = TypeVar("T")
 
 _WATCH_INTERVAL_S: Final = 0.2
 
@@ -283,7 +281,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
             raise InvalidConfigurationError("not configured yet; call configure first")
         return self._opened
 
-    async def _read(self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
+    async def _read[T](self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
         """Runs a query on the cache. If that shows the partition as being deleted, first asks the metadata service, which may have cancelled the deletion."""
 
         def unless_being_deleted(view: PartitionView) -> T:

@@ -1,14 +1,13 @@
 """The record types of `__remote_log_metadata`."""
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from aquifer.common.v1 import segment_pb2
 
-Segment: TypeAlias = segment_pb2.RemoteLogSegmentMetadata
-Update: TypeAlias = segment_pb2.RemoteLogSegmentMetadataUpdate
+Segment = segment_pb2.RemoteLogSegmentMetadata
+Update = segment_pb2.RemoteLogSegmentMetadataUpdate
 
-State: TypeAlias = "segment_pb2.RemoteLogSegmentState.ValueType"
+type State = segment_pb2.RemoteLogSegmentState.ValueType
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,4 +19,4 @@ class PartitionDelete:
     finished: bool
 
 
-Record: TypeAlias = Segment | Update | PartitionDelete
+Record = Segment | Update | PartitionDelete

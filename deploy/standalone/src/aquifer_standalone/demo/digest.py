@@ -13,7 +13,7 @@ class PartitionDigest:
 
     records: int = 0
     size_bytes: int = 0
-    _hash: "hashlib._Hash" = field(default_factory=hashlib.sha256)
+    _hash: hashlib._Hash = field(default_factory=hashlib.sha256)
 
     def add(self, offset: int, timestamp_ms: int, key: bytes | None, value: bytes | None) -> None:
         """Adds a record; None and empty differ."""

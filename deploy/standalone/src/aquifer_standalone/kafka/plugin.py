@@ -43,7 +43,7 @@ def _is_whole(jar: Path) -> bool:
     try:
         with zipfile.ZipFile(jar) as opened:
             return set(opened.namelist()) >= _CLASSES
-    except (FileNotFoundError, zipfile.BadZipFile):
+    except FileNotFoundError, zipfile.BadZipFile:
         return False
 
 

@@ -103,7 +103,7 @@ def _major_version(program: Path) -> int | None:
             timeout=_VERSION_TIMEOUT_S,
             check=True,
         )
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return None
     match = re.search(rb"\(PostgreSQL\) (\d+)", ended.stdout)
     return int(match[1]) if match else None

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import grpc
 from aquifer_admin.traces import protocol, values
-from aquifer_admin.traces.protocol import Query, Req, Res, Search
+from aquifer_admin.traces.protocol import Query, Search
 
 from aquifer_standalone.traces.store import Extent, KeptTrace, TraceStore
 
@@ -22,7 +22,9 @@ _ROW_BYTES: Final = 256
 def query_handler(store: TraceStore, token_files: Sequence[Path]) -> grpc.GenericRpcHandler:
     """The query service, for a `grpc.aio` server. If there are token files, a caller needs one of them."""
 
-    def serve(query: Query[Req, Res], answer: Callable[[TraceStore, Req], Res]) -> tuple[str, Any]:
+    def serve[Req, Res](
+        query: Query[Req, Res], answer: Callable[[TraceStore, Req], Res]
+    ) -> tuple[str, Any]:
         async def call(
             message: tuple[str, Req], context: grpc.aio.ServicerContext[Any, Any]
         ) -> Res:

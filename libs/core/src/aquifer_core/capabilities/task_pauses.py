@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Collection
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias, runtime_checkable
+from typing import Final, Protocol, runtime_checkable
 
 from aquifer_core.bounds.services import PAUSE_OVERHEAD_BYTES, TASK_PAUSES, check_topic_names
 from aquifer_core.errors import InternalError, InvalidRequestError
@@ -12,7 +12,7 @@ __all__ = ["PauseTarget", "PausesUnsupportedError", "TaskPause", "TaskPauses", "
 
 _MAX_CHARACTERS: Final = 1000
 
-PauseTarget: TypeAlias = TopicIdPartition | str
+type PauseTarget = TopicIdPartition | str
 """A partition, or a topic name that covers all its partitions regardless of topic id."""
 
 

@@ -55,7 +55,7 @@ class HandOver:
         return gzip.compress(json.dumps(document).encode(), mtime=0)
 
     @classmethod
-    def decode(cls, data: bytes) -> "HandOver":
+    def decode(cls, data: bytes) -> HandOver:
         """Parses a stored hand-over.
 
         Raises:

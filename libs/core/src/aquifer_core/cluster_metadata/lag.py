@@ -3,11 +3,11 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from aquifer_core.ids import KafkaUuid
 
-EndOffsets: TypeAlias = Mapping[KafkaUuid, Mapping[int, int]]
+type EndOffsets = Mapping[KafkaUuid, Mapping[int, int]]
 """High watermarks by topic id and partition number."""
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterable, Iterator
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from aquifer_core.errors import InvalidRequestError
 
@@ -56,21 +56,18 @@ class _Part(Protocol):
     def data(self) -> bytes: ...
 
 
-_P = TypeVar("_P", bound=_Part)
-
-
 def split_manifest(data: bytes) -> Iterator[bytes]:
     """Splits a cluster manifest into parts that fit a message."""
     return (data[start : start + _PART_BYTES] for start in range(0, len(data), _PART_BYTES))
 
 
-async def join_manifest(parts: AsyncIterable[_P]) -> tuple[_P | None, bytes]:
+async def join_manifest[P: _Part](parts: AsyncIterable[P]) -> tuple[P | None, bytes]:
     """Returns the first message of a stream, if any, and the data of all its messages.
 
     Raises:
         InvalidRequestError: The manifest exceeds `MAX_MANIFEST_BYTES`.
     """
-    first: _P | None = None
+    first: P | None = None
     data = bytearray()
     async for part in parts:
         first = part if first is None else first

@@ -266,7 +266,7 @@ class ClusterUpdate:
         wanted = str(topic_id)
         return next((each for each in self.hosted_topics if str(each.topic_id) == wanted), None)
 
-    def with_hosted(self, topics: Collection[TopicInfo]) -> "ClusterUpdate":
+    def with_hosted(self, topics: Collection[TopicInfo]) -> ClusterUpdate:
         """Returns the update with these topics in place of its own."""
         return replace(
             self,

@@ -79,7 +79,7 @@ class Transaction:
         return self.marker_producer.epoch - (self.marker_producer != self.previous_producer)
 
     @property
-    def recovered_decision(self) -> "Decision | None":
+    def recovered_decision(self) -> Decision | None:
         """The outcome of a transaction that a rebuild restored from the manifest, or None. Only such a one is complete and has partitions."""
         if self.phase not in COMPLETED.values() or not self.partitions:
             return None

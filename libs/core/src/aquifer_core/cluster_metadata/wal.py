@@ -30,19 +30,19 @@ class WalFileId(NamedTuple):
         return f"{self.epoch}/{self.broker_id}-{self.broker_epoch}-{self.sequence}"
 
     @property
-    def repeat(self) -> "WalFileId":
+    def repeat(self) -> WalFileId:
         """The second name of a file, under which a broker repeats a stalled upload. Both have the same batches at the same positions."""
         return self._replace(sequence=self.sequence | _REPEAT_BIT)
 
     @property
-    def original(self) -> "WalFileId":
+    def original(self) -> WalFileId:
         """The first name of a file, from either name. Its sequence tells the order in which a broker filled its files."""
         if self.sequence < _REPEAT_BIT:
             return self
         return self._replace(sequence=self.sequence & ~_REPEAT_BIT)
 
     @classmethod
-    def parse(cls, name: str) -> "WalFileId":
+    def parse(cls, name: str) -> WalFileId:
         """The inverse of `str`; raises `InvalidRequestError`."""
         if match := _FILE_NAME.fullmatch(name):
             file = cls(*map(int, match.groups()))

@@ -3,13 +3,9 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from typing import TypeVar
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
-async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_all[T](calls: Iterable[Awaitable[T]]) -> list[T]:
     """Runs all calls to their end, then returns the results in order or raises the first failure in that order."""
     results = []
     for outcome in await asyncio.gather(*calls, return_exceptions=True):
@@ -19,7 +15,7 @@ async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
     return results
 
 
-async def together(background: Coroutine[None, None, T], here: Awaitable[R]) -> tuple[T, R]:
+async def together[T, R](background: Coroutine[None, None, T], here: Awaitable[R]) -> tuple[T, R]:
     """Awaits `here` in this task and `background` in another one. When one fails, the other is cancelled.
 
     An asynchronous generator that holds context variables must be advanced by one task, so advance it in `here`.
@@ -33,9 +29,9 @@ async def together(background: Coroutine[None, None, T], here: Awaitable[R]) -> 
     return task.result(), result
 
 
-async def in_order(
+async def in_order[T, R](
     items: AsyncIterator[T], work: Callable[[T], Coroutine[None, None, R]], at_once: int
-) -> AsyncGenerator[R, None]:
+) -> AsyncGenerator[R]:
     """Processes up to `at_once` items concurrently and yields the results in order.
 
     Closing the generator, or the first failure, cancels the work in flight.

@@ -2,37 +2,33 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
 
 from cachetools import LRUCache
 
 from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import RemoteStorageUnavailableError
 
-_Key = TypeVar("_Key", bound=Hashable)
-_Value = TypeVar("_Value")
-
 
 def _one(value: object) -> int:
     return 1
 
 
-class LoadingCache(Generic[_Key, _Value]):
+class LoadingCache[Key: Hashable, Value]:
     """An LRU cache bounded by total weight.
 
     A load continues if its caller is cancelled. A failure reaches all waiters and is not cached.
     """
 
-    def __init__(self, capacity: int, weigh: Callable[[_Value], int] = _one) -> None:
+    def __init__(self, capacity: int, weigh: Callable[[Value], int] = _one) -> None:
         capacity = max(capacity, 1)
         # A value heavier than the capacity is kept alone.
-        self._values: LRUCache[_Key, _Value] = LRUCache(
+        self._values: LRUCache[Key, Value] = LRUCache(
             capacity, lambda value: min(weigh(value), capacity)
         )
-        self._loads: dict[_Key, asyncio.Future[_Value]] = {}
+        self._loads: dict[Key, asyncio.Future[Value]] = {}
         self._tasks = TaskOwner()
 
-    async def get(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> _Value:
+    async def get(self, key: Key, load: Callable[[], Awaitable[Value]]) -> Value:
         """Return the value of a key, loading it on a miss.
 
         Raises:
@@ -42,19 +38,19 @@ class LoadingCache(Generic[_Key, _Value]):
             return self._values[key]
         return await asyncio.shield(self._loading(key, load))
 
-    def __contains__(self, key: _Key) -> bool:
+    def __contains__(self, key: Key) -> bool:
         return key in self._values or key in self._loads
 
-    def peek(self, key: _Key) -> _Value | None:
+    def peek(self, key: Key) -> Value | None:
         """Return a value only if it is loaded."""
         return self._values.get(key)
 
-    def prefetch(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> None:
+    def prefetch(self, key: Key, load: Callable[[], Awaitable[Value]]) -> None:
         """Start loading a missing value. A failure reaches only callers that wait in `get`."""
         if key not in self._values:
             self._loading(key, load)
 
-    def _loading(self, key: _Key, load: Callable[[], Awaitable[_Value]]) -> asyncio.Future[_Value]:
+    def _loading(self, key: Key, load: Callable[[], Awaitable[Value]]) -> asyncio.Future[Value]:
         future = self._loads.get(key)
         if future is None:
             future = asyncio.get_running_loop().create_future()
@@ -65,11 +61,11 @@ class LoadingCache(Generic[_Key, _Value]):
             )
         return future
 
-    def put(self, key: _Key, value: _Value) -> None:
+    def put(self, key: Key, value: Value) -> None:
         """Cache a value without loading it."""
         self._values[key] = value
 
-    def forget(self, key: _Key) -> None:
+    def forget(self, key: Key) -> None:
         """Drop a value; a load in progress is not kept either."""
         self._loads.pop(key, None)
         self._values.pop(key, None)
@@ -79,7 +75,7 @@ class LoadingCache(Generic[_Key, _Value]):
         await self._tasks.cancel()
 
     async def _load(
-        self, key: _Key, future: asyncio.Future[_Value], load: Callable[[], Awaitable[_Value]]
+        self, key: Key, future: asyncio.Future[Value], load: Callable[[], Awaitable[Value]]
     ) -> None:
         try:
             value = await load()
@@ -91,7 +87,7 @@ class LoadingCache(Generic[_Key, _Value]):
                 self._values[key] = value
             future.set_result(value)
 
-    def _fail(self, key: _Key, future: asyncio.Future[_Value], error: Exception) -> None:
+    def _fail(self, key: Key, future: asyncio.Future[Value], error: Exception) -> None:
         if self._loads.get(key) is future:
             del self._loads[key]
         if future.done():

@@ -2,9 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
-
-_T = TypeVar("_T")
+from typing import Any
 
 
 class TaskOwner:
@@ -21,12 +19,12 @@ class TaskOwner:
     def __len__(self) -> int:
         return len(self._tasks)
 
-    def start(
-        self, work: Coroutine[Any, Any, _T], if_cancelled: Callable[[], None] | None = None
-    ) -> asyncio.Task[_T]:
+    def start[T](
+        self, work: Coroutine[Any, Any, T], if_cancelled: Callable[[], None] | None = None
+    ) -> asyncio.Task[T]:
         """Runs `work` in a new task. `if_cancelled` is called even if the task is cancelled before it starts."""
 
-        def ended(task: asyncio.Task[_T]) -> None:
+        def ended(task: asyncio.Task[T]) -> None:
             self._tasks.discard(task)
             if task.cancelled():
                 if if_cancelled is not None:

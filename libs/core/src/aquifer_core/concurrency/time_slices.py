@@ -3,10 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
-
-_T = TypeVar("_T")
-_U = TypeVar("_U")
+from typing import Final
 
 _SLICE_S: Final = 0.01
 # An RPC needs dozens of iterations of the loop. With `sleep(0)`, each of them would wait for a whole slice.
@@ -25,7 +22,7 @@ class TimeSlices:
             await asyncio.sleep(_PAUSE_S)
             self._ends_s = time.perf_counter() + _SLICE_S
 
-    async def map(self, function: Callable[[_T], _U], items: Iterable[_T]) -> list[_U]:
+    async def map[T, U](self, function: Callable[[T], U], items: Iterable[T]) -> list[U]:
         """Applies a quick function to each item, with pauses. `items` must not change meanwhile."""
         results = []
         for item in items:

@@ -7,12 +7,10 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from statistics import median
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError
-
-_Name = TypeVar("_Name")
 
 # The storage service's own repeat of a WAL file, which leaves no second object, has normally ended by then.
 _MIN_DELAY_S: Final = 1.0
@@ -22,7 +20,7 @@ _MAX_TOKENS: Final = 5.0
 _TOKENS_PER_OBJECT: Final = 0.04
 
 
-class WriteRepeater(Generic[_Name]):
+class WriteRepeater[Name]:
     """Runs the writes of one writer as tasks of `tasks`.
 
     Each object earns a share of a token and a repeat costs one, so a store that is slow as a whole gets little extra load.
@@ -36,11 +34,11 @@ class WriteRepeater(Generic[_Name]):
 
     async def run(
         self,
-        write: Callable[[_Name], Awaitable[None]],
-        name: _Name,
-        second_name: _Name,
-        running: list[asyncio.Task[_Name | Exception]],
-    ) -> _Name:
+        write: Callable[[Name], Awaitable[None]],
+        name: Name,
+        second_name: Name,
+        running: list[asyncio.Task[Name | Exception]],
+    ) -> Name:
         """Stores an object, and returns the name that was stored first.
 
         Args:
@@ -71,8 +69,8 @@ class WriteRepeater(Generic[_Name]):
                 raise result
 
     async def _attempt(
-        self, write: Callable[[_Name], Awaitable[None]], name: _Name
-    ) -> _Name | Exception:
+        self, write: Callable[[Name], Awaitable[None]], name: Name
+    ) -> Name | Exception:
         started_s = self._now_s()
         try:
             await write(name)

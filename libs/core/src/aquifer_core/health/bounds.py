@@ -68,7 +68,7 @@ class KnownBounds(NamedTuple):
     losses: tuple[Loss, ...] = ()
     divergence: Divergence | None = None
 
-    def accepted(self) -> "KnownBounds":
+    def accepted(self) -> KnownBounds:
         """Returns the bounds after an operator has accepted the losses."""
         risen = (loss.end_offset for loss in self.losses if loss.move is Move.START_ROSE)
         return self._replace(start_offset=max([self.start_offset, *risen]), losses=())

@@ -100,7 +100,7 @@ class FindingCode(StrEnum):
 
     def found(
         self, subject: str, cause: str, remedy: str, partitions: Iterable[tuple[str, int]] = ()
-    ) -> "Finding":
+    ) -> Finding:
         """A finding of this kind."""
         return Finding(
             code=self.value,
@@ -111,7 +111,7 @@ class FindingCode(StrEnum):
             partitions=tuple(islice(partitions, 5)),
         )
 
-    def found_in(self, where: TopicIdPartition, cause: str, remedy: str) -> "Finding":
+    def found_in(self, where: TopicIdPartition, cause: str, remedy: str) -> Finding:
         """A finding about one partition."""
         return self.found(
             f"{where.topic}-{where.partition}", cause, remedy, [(where.topic, where.partition)]

@@ -63,7 +63,7 @@ class Marker(NamedTuple):
     commit: bool
 
     @classmethod
-    def padding(cls, offset: int, leader_epoch: int) -> "Marker":
+    def padding(cls, offset: int, leader_epoch: int) -> Marker:
         """Returns a marker that takes a lost offset, to show a broker that follows the log where a gap begins or ends."""
         return cls(offset, leader_epoch, -1, -1, -1, -1, False)
 
@@ -77,7 +77,7 @@ class Marker(NamedTuple):
         return _MARKER.pack(Kind.MARKER, *self)
 
     @classmethod
-    def decode(cls, entry: bytes) -> "Marker":
+    def decode(cls, entry: bytes) -> Marker:
         """Inverts `encode`."""
         return cls(*_MARKER.unpack(entry)[1:])
 
@@ -122,7 +122,7 @@ class Notice(NamedTuple):
         return _NOTICE.pack(Kind.NOTICE, *self)
 
     @classmethod
-    def decode(cls, entry: bytes) -> "Notice":
+    def decode(cls, entry: bytes) -> Notice:
         """Inverts `encode`."""
         return cls(*_NOTICE.unpack(entry)[1:])
 
@@ -146,7 +146,7 @@ class Bounds(NamedTuple):
         return _BOUNDS.pack(Kind.BOUNDS, *self)
 
     @classmethod
-    def decode(cls, entry: bytes) -> "Bounds":
+    def decode(cls, entry: bytes) -> Bounds:
         """Inverts `encode`."""
         return cls(*_BOUNDS.unpack(entry)[1:])
 
@@ -164,7 +164,7 @@ class Outcome(NamedTuple):
         return _OUTCOME.pack(Kind.OUTCOME, *self)
 
     @classmethod
-    def decode(cls, entry: bytes) -> "Outcome":
+    def decode(cls, entry: bytes) -> Outcome:
         """Inverts `encode`."""
         return cls(*_OUTCOME.unpack(entry)[1:])
 

@@ -72,7 +72,7 @@ class Coordinates(NamedTuple):
         return _COORDINATES.pack(*self.file, self.position, self.size_bytes, self.crc)
 
     @classmethod
-    def decode(cls, data: Buffer, start: int = 0) -> "Coordinates":
+    def decode(cls, data: Buffer, start: int = 0) -> Coordinates:
         """Reads coordinates at a position."""
         file, position, size_bytes, crc = _FILE_AND_PLACE.unpack_from(data, start)
         return cls(file_id(file), position, size_bytes, crc)

@@ -42,7 +42,7 @@ class Round(NamedTuple):
     data: bytes
 
     @classmethod
-    def after(cls, previous: Head, term: int, wal_epoch: int, body: bytes) -> "Round":
+    def after(cls, previous: Head, term: int, wal_epoch: int, body: bytes) -> Round:
         """Builds the round that follows `previous`. In `body`, the key of its log precedes each entry."""
         sequence = previous.sequence + 1
         data = _HEADER.pack(_VERSION, sequence, term, wal_epoch, previous.hash, len(body)) + body

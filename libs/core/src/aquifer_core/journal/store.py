@@ -167,7 +167,7 @@ class JournalStore(Protocol):
     async def require_round(self, shard: int, sequence: int) -> None:
         """Marks the database as outdated if it lacks a round that it once had, or that round's shard, and raises DATABASE_OUTDATED."""
 
-    def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
+    def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round]:
         """The rounds after a sequence that are not checkpointed, or whose files can still be committed, in order."""
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
@@ -209,7 +209,7 @@ class MirrorObject(NamedTuple):
         return f"{self.wal_epoch}/{self.shard}-{self.term}-{self.last_sequence}"
 
     @property
-    def repeat(self) -> "MirrorObject":
+    def repeat(self) -> MirrorObject:
         """The second name of an object, under which an owner repeats a stalled upload. Readers take a round's term from the round."""
         return self._replace(term=self.term | 1 << 62)
 

@@ -113,7 +113,7 @@ class ProducerEntry:
         return own, batches, self.txn_committed
 
     @classmethod
-    def from_snapshot(cls, producer: StoredProducer) -> "ProducerEntry":
+    def from_snapshot(cls, producer: StoredProducer) -> ProducerEntry:
         """The entry that a snapshot describes."""
         stored = producer.entry
         entry = cls(

@@ -64,7 +64,7 @@ class ProducerState:
             deque(self.load(encode_producers(entries)), maxlen=0)
 
     @classmethod
-    def from_snapshot(cls, offset: int, data: bytes) -> "ProducerState":
+    def from_snapshot(cls, offset: int, data: bytes) -> ProducerState:
         """State before `offset` as a snapshot file holds it.
 
         Raises:

@@ -24,7 +24,7 @@ class AppendedBatch(NamedTuple):
     max_timestamp_ms: int
 
     @classmethod
-    def of(cls, batch: RecordBatch) -> "AppendedBatch":
+    def of(cls, batch: RecordBatch) -> AppendedBatch:
         """Describe a batch that has its final offsets."""
         header = batch.header
         return cls(

@@ -103,7 +103,7 @@ def readable_until(
 
 async def batches_until(
     pieces: AsyncIterable[bytes | memoryview], last_offset: int
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """The record batches of a stream that end at or below an offset. The caller closes the stream.
 
     Raises:

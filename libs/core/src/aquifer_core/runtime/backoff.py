@@ -24,7 +24,7 @@ class Backoff:
     shorten_only: bool = False
 
     @classmethod
-    def between(cls, min_s: float, max_s: float, *, jitter: float = 0.5) -> "Backoff":
+    def between(cls, min_s: float, max_s: float, *, jitter: float = 0.5) -> Backoff:
         """Return a backoff given in seconds that never exceeds `max_s`."""
         return cls(initial_ms=min_s * 1000, max_ms=max_s * 1000, jitter=jitter, shorten_only=True)
 

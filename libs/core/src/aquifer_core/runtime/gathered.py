@@ -9,12 +9,10 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 __all__ = ["RequestBatcher"]
 
-Q = TypeVar("Q")
-A = TypeVar("A")
 
 _LEAD: Final = object()
 
@@ -22,10 +20,10 @@ _MAX_IDLE_ITERATIONS: Final = 16
 """Event loop iterations to wait without a new request; gRPC needs a few per received call."""
 _MAX_ITERATIONS: Final = 128
 
-_Turn: TypeAlias = "asyncio.Future[Any]"
+type _Turn = asyncio.Future[Any]
 
 
-class RequestBatcher(Generic[Q, A]):
+class RequestBatcher[Q, A]:
     """Runs batches in the callers' tasks: one caller leads each batch and the others wait.
 
     There is no background task to close. If a leader is cancelled, the rest of its batch retries.

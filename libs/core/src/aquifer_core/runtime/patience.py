@@ -2,16 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.runtime.backoff import Backoff
 
-_T = TypeVar("_T")
 _PATIENCE_S: Final = 30.0
 _POLLS: Final = Backoff.between(0.05, 1.0)
 
 
-async def while_it_changes(look: Callable[[], Awaitable[_T]]) -> _T:
+async def while_it_changes[T](look: Callable[[], Awaitable[T]]) -> T:
     """Asks what is left until nothing is, or until the answer has been the same for half a minute. Returns the last answer."""
     now_s, turn = asyncio.get_running_loop().time, 0
     left, changed_s = await look(), now_s()

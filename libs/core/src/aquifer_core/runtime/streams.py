@@ -2,13 +2,11 @@
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 
 @asynccontextmanager
-async def closing(stream: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
+async def closing[T](stream: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
     """Closes a stream on exit, releasing its call or connection promptly."""
     if hasattr(stream, "aclose"):
         async with aclosing(cast(Any, stream)):
@@ -17,7 +15,9 @@ async def closing(stream: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
         yield stream
 
 
-async def grouped(stream: AsyncIterator[T], key: Callable[[T], object]) -> AsyncIterator[list[T]]:
+async def grouped[T](
+    stream: AsyncIterator[T], key: Callable[[T], object]
+) -> AsyncIterator[list[T]]:
     """Yields each run of items with equal keys."""
     run: list[T] = []
     async for item in stream:

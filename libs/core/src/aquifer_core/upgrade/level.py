@@ -25,7 +25,7 @@ class ClusterLevel(IntEnum):
     RELEASE_0_8 = 2
 
     @classmethod
-    def known(cls, number: int) -> "ClusterLevel":
+    def known(cls, number: int) -> ClusterLevel:
         """Returns the highest known level that is not above a number."""
         return cls(max(0, min(number, LATEST_LEVEL)))
 

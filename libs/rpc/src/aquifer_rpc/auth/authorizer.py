@@ -1,7 +1,5 @@
 """Identifies the caller of an RPC and applies the RPC's rule."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

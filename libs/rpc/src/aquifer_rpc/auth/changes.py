@@ -49,7 +49,7 @@ async def with_changes(
         return await handling
     try:
         response = await handling
-    except (asyncio.CancelledError, DeadlineExceededError, UnavailableError):
+    except asyncio.CancelledError, DeadlineExceededError, UnavailableError:
         report([describe_target(request) | UNCONFIRMED])
         raise
     report(list(CHANGES[method](request, response)))

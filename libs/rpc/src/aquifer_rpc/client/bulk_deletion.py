@@ -1,7 +1,5 @@
 """The call that records deletions in bulk, which the Python client and the storage service share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

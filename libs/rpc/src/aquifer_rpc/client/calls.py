@@ -1,11 +1,9 @@
 """Client calls with deadlines, retries, tracing, request ids and domain errors."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from weakref import WeakKeyDictionary
 
 import grpc
@@ -25,14 +23,10 @@ from aquifer_rpc.client.sender import Sender, is_written
 from aquifer_rpc.errors import is_synthetic
 from aquifer_rpc.request_context import text_metadata
 
-Req = TypeVar("Req")
-Res = TypeVar("Res")
-M = TypeVar("M")
-
 FOREVER: Final = float("inf")
 
 
-async def call_unary(
+async def call_unary[Req, Res](
     method: grpc.aio.UnaryUnaryMultiCallable[Req, Res],
     request: Req,
     *,
@@ -55,14 +49,14 @@ async def call_unary(
     return answer
 
 
-def call_stream(
+def call_stream[Req, Res](
     method: grpc.aio.UnaryStreamMultiCallable[Req, Res],
     request: Req,
     *,
     deadline_s: float | None = None,
     retry: bool = True,
     affinity: bytes | None = None,
-) -> AsyncGenerator[Res, None]:
+) -> AsyncGenerator[Res]:
     """Calls a server-streaming RPC; retried only before its first message. Closing the generator cancels the RPC.
 
     Args:
@@ -77,7 +71,7 @@ def call_stream(
     return _ours(method).stream(request, deadline_s, retry, affinity)
 
 
-async def call_upload(
+async def call_upload[Req, Res](
     method: grpc.aio.StreamUnaryMultiCallable[Req, Res],
     requests: AsyncIterable[Req],
     *,
@@ -103,7 +97,7 @@ async def call_upload(
     return answer
 
 
-async def call_on_stream(
+async def call_on_stream[Req, Res](
     method: grpc.aio.StreamStreamMultiCallable[Req, Res], request: Req, *, deadline_s: float
 ) -> Res | None:
     """Exchanges a request for a response on a bidirectional stream, which stays open for later calls. It is never retried.
@@ -120,7 +114,7 @@ async def call_on_stream(
     return answer
 
 
-def with_token(method: M, token: str) -> M:
+def with_token[M](method: M, token: str) -> M:
     """A stub method that sends another bearer token than its channel's.
 
     Raises:
@@ -185,7 +179,7 @@ class Method:
 
     async def stream(
         self, request: Any, deadline_s: float | None, retry: bool, affinity: bytes | None
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, retry, affinity, record)
             while True:

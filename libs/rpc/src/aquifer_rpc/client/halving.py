@@ -1,20 +1,16 @@
 """Asks for fewer things at a time when the response does not fit into a message."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from aquifer_core.bounds.services import LOG_DESCRIPTIONS
 from aquifer_core.errors import AquiferError
 
 from aquifer_rpc.errors import RESPONSE_LIMIT
 
-_Query = TypeVar("_Query")
-_Answer = TypeVar("_Answer")
 
-
-async def in_halves_if_too_large(
-    ask: Callable[[Sequence[_Query]], Awaitable[list[_Answer]]], queries: Sequence[_Query]
-) -> list[_Answer]:
+async def in_halves_if_too_large[Query, Answer](
+    ask: Callable[[Sequence[Query]], Awaitable[list[Answer]]], queries: Sequence[Query]
+) -> list[Answer]:
     """Returns one answer per query in order, halving the queries while a response is too large. `ask` must change nothing, as it is repeated."""
     try:
         return await ask(queries)

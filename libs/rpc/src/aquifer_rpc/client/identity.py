@@ -15,7 +15,7 @@ from aquifer_rpc.context_variables import set_within
 from aquifer_rpc.request_context import is_recovering
 
 _REFUSAL_S: Final = 15.0
-_CURRENT: Final[ContextVar["ClusterIdentity | None"]] = ContextVar("aquifer_identity", default=None)
+_CURRENT: Final[ContextVar[ClusterIdentity | None]] = ContextVar("aquifer_identity", default=None)
 
 
 class ClusterIdentity:
@@ -36,7 +36,7 @@ class ClusterIdentity:
         self._refused_s = -inf
 
     @staticmethod
-    def current() -> "ClusterIdentity | None":
+    def current() -> ClusterIdentity | None:
         """Returns the identity whose `presented` block is running."""
         return _CURRENT.get()
 

@@ -24,7 +24,7 @@ class RetryPolicy:
     backoff_max_s: float
 
     @classmethod
-    def of(cls, settings: GrpcClientSettings) -> "RetryPolicy":
+    def of(cls, settings: GrpcClientSettings) -> RetryPolicy:
         """Builds the policy from settings."""
         return cls(
             max_attempts=settings.max_attempts,

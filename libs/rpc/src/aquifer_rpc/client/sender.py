@@ -75,7 +75,7 @@ async def is_written(call: Any, message: Any | None) -> bool:
             await call.done_writing()
         else:
             await call.write(message)
-    except (grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError):
+    except grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError:
         return False
     return True
 

@@ -17,7 +17,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 logger = structlog.get_logger(__name__)
 
-PLUGIN_WITNESS: Final[ContextVar["DatabaseWitness | None"]] = ContextVar(
+PLUGIN_WITNESS: Final[ContextVar[DatabaseWitness | None]] = ContextVar(
     "aquifer_plugin_witness", default=None
 )
 """See `DatabaseWitness.for_plugins`."""

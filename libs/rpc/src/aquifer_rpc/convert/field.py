@@ -1,13 +1,9 @@
 """Field validation and enum mapping shared by the converters."""
 
 from enum import IntEnum
-from typing import TypeVar
 
 from aquifer_core.errors import InvalidRequestError
 from google.protobuf.message import Message
-
-M = TypeVar("M", bound=Message)
-E = TypeVar("E", bound=IntEnum)
 
 
 def missing(field: str) -> InvalidRequestError:
@@ -15,7 +11,7 @@ def missing(field: str) -> InvalidRequestError:
     return InvalidRequestError(f"{field} is missing", metadata={"field": field})
 
 
-def required(parent: Message, name: str, value: M, path: str = "") -> M:
+def required[M: Message](parent: Message, name: str, value: M, path: str = "") -> M:
     """The value of a message field that must be present.
 
     Raises:
@@ -26,7 +22,7 @@ def required(parent: Message, name: str, value: M, path: str = "") -> M:
     return value
 
 
-def shifted_from_pb(enum: type[E], number: int, field: str) -> E:
+def shifted_from_pb[E: IntEnum](enum: type[E], number: int, field: str) -> E:
     if number == 0:
         raise missing(field)
     try:

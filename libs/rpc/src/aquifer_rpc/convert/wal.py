@@ -78,7 +78,7 @@ def pins_from_pb(message: ListWalPinsResponse) -> WalPins:
 
 async def verified_data(
     pieces: AsyncIterator[WirePiece | PutWalFileRequest], file: WalFileId, position: int
-) -> AsyncGenerator[memoryview, None]:
+) -> AsyncGenerator[memoryview]:
     """The data of consecutive pieces from `position`; raises `CorruptDataError`."""
     async for piece in pieces:
         if piece.position != position or crc32c(piece.data) != piece.crc32c:

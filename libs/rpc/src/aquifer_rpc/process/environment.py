@@ -4,7 +4,7 @@ import difflib
 import os
 import re
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, TypeVar, get_args
+from typing import Annotated, Any, get_args
 
 from aquifer_core.config.text import find_quotes_or_comment
 from aquifer_core.properties import refused
@@ -17,10 +17,8 @@ _SERVICE_LINK = re.compile(
     r"SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?"
 )
 
-S = TypeVar("S", bound=BaseSettings)
 
-
-def load_settings(
+def load_settings[S: BaseSettings](
     settings_type: type[S], prefix: str, environ: Mapping[str, str] | None = None
 ) -> S:
     """Reads the settings of a process from its environment.

@@ -6,7 +6,7 @@ import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import structlog
 from aquifer_core import __version__
@@ -34,10 +34,8 @@ logger = structlog.get_logger(__name__)
 EXIT_CONFIGURATION: Final = 2
 _STOP_MARGIN_S: Final = 5.0
 
-S = TypeVar("S", bound=ServiceSettings)
 
-
-def run_service(
+def run_service[S: ServiceSettings](
     name: str,
     settings_type: type[S],
     prefix: str,
@@ -98,7 +96,7 @@ def own_stop_s(settings: ServiceSettings) -> float:
     return grpc.drain_delay_s + grpc.drain_grace_s + 2 * settings.telemetry.export_timeout_s
 
 
-def _program_settings(settings_type: type[S], prefix: str) -> S:
+def _program_settings[S: ServiceSettings](settings_type: type[S], prefix: str) -> S:
     settings = load_settings(settings_type, prefix)
     address = settings_type.well_known_address
     if address is None or is_in_environment(settings_type, prefix, "grpc", "listen"):
@@ -113,7 +111,7 @@ def _program_settings(settings_type: type[S], prefix: str) -> S:
 
 
 @contextmanager
-def _process(settings: S, workers: int) -> Iterator[tuple[S, Heartbeat | None]]:
+def _process[S: ServiceSettings](settings: S, workers: int) -> Iterator[tuple[S, Heartbeat | None]]:
     """Returns this process's settings, forking workers if configured. The parent exits here."""
     if workers == 1:
         yield settings, None

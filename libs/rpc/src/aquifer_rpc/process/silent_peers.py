@@ -8,14 +8,12 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 PROBE_INTERVAL_S: Final = 1
 PROBES: Final = 3
 SILENCE_MS: Final = (1 + PROBES) * PROBE_INTERVAL_S * 1000
 """A connection ends after this long without a packet from its peer. It is shorter than any lease."""
-
-_T = TypeVar("_T")
 
 
 def end_when_silent(
@@ -47,7 +45,7 @@ class FailedAddresses:
         self._failed_s: dict[object, float] = {}
         self._lock = threading.Lock()
 
-    def ordered(self, addresses: Iterable[_T]) -> list[_T]:
+    def ordered[T](self, addresses: Iterable[T]) -> list[T]:
         """Returns the addresses with the failed ones at the end, and the latest failure last."""
         oldest_s = time.monotonic() - self._remember_s
         with self._lock:

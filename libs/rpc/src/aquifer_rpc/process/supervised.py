@@ -18,7 +18,7 @@ from aquifer_rpc.telemetry.code_location import innermost_frame
 
 logger = structlog.get_logger(__name__)
 
-_LOOPS: Final["weakref.WeakSet[SupervisedLoop]"] = weakref.WeakSet()
+_LOOPS: Final[weakref.WeakSet[SupervisedLoop]] = weakref.WeakSet()
 
 
 def _observe(_options: CallbackOptions) -> Iterable[Observation]:

@@ -1,9 +1,7 @@
 """Audits the changes that RPCs make, also on a server without identities."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc.aio
 
@@ -12,7 +10,7 @@ from aquifer_rpc.auth.authorizer import CallAccess
 from aquifer_rpc.auth.changes import CHANGES, Change, per_event, with_changes
 from aquifer_rpc.request_context import AUDITED_KEY, text_metadata
 
-_Unary: TypeAlias = Callable[
+type _Unary = Callable[
     [Any, "grpc.aio.ServicerContext[Any, Any]", CallAccess | None], Awaitable[Any]
 ]
 

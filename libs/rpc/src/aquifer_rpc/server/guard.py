@@ -1,16 +1,12 @@
 """Lets a service put one check around all of its RPCs."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import grpc.aio
 
 from aquifer_rpc.request_context import REQUEST_ID, REQUEST_ID_KEY, text_metadata
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,10 +34,8 @@ class GuardedCall:
 class CallGuard(Protocol):
     """A check around an RPC, which may refuse the call before its handler runs, or withhold what the handler produced."""
 
-    async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
+    async def unary[T](self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
         """Returns the response of `handle`."""
 
-    def stream(
-        self, call: GuardedCall, responses: AsyncGenerator[T, None]
-    ) -> AsyncGenerator[T, None]:
+    def stream[T](self, call: GuardedCall, responses: AsyncGenerator[T]) -> AsyncGenerator[T]:
         """Yields the responses, and closes their generator."""

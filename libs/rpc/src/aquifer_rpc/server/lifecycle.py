@@ -5,7 +5,7 @@ import re
 import signal
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AsyncExitStack
-from typing import Final, Self, TypeVar, cast
+from typing import Final, Self, cast
 
 import grpc
 import grpc.aio
@@ -39,8 +39,6 @@ _BUILT_IN_ENDLESS: Final = frozenset(
     }
 )
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-
-ServicerT = TypeVar("ServicerT")
 
 
 class GrpcServer:
@@ -117,7 +115,7 @@ class GrpcServer:
         self._fatal: AquiferError | None = None
         self._ended = asyncio.Event()
 
-    def add(
+    def add[ServicerT](
         self, add_to_server: Callable[[ServicerT, grpc.aio.Server], None], servicer: ServicerT
     ) -> None:
         """Registers a servicer with the generated `add_XServicer_to_server`. Call before the server starts."""

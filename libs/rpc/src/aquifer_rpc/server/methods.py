@@ -5,12 +5,10 @@ deadline that passes while a message is being written, and a failure after the f
 reported the same way as any other.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import grpc
 import grpc.aio
@@ -50,10 +48,10 @@ _HANDLER_FACTORIES: Final[Mapping[tuple[bool, bool], Any]] = {
 }
 
 # In quotes: the classes are generic in their stubs only.
-Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
-Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
-Behavior: TypeAlias = Callable[[Any, Context, CallAccess | None], Awaitable[Any]]
-Decoder: TypeAlias = Callable[[bytes], Any]
+type Context = grpc.aio.ServicerContext[Any, Any]
+type Handler = grpc.RpcMethodHandler[Any, Any]
+type Behavior = Callable[[Any, Context, CallAccess | None], Awaitable[Any]]
+type Decoder = Callable[[bytes], Any]
 
 
 class ServedMethods(grpc.GenericRpcHandler):

@@ -1,7 +1,7 @@
 """Keeps responses within the message size, whatever the size of their entries."""
 
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -11,12 +11,12 @@ DEFAULT_MESSAGE_BYTES: Final = 4 << 20
 _ENTRY_HEADER_BYTES: Final = 6
 _LIST_BYTES: Final = DEFAULT_MESSAGE_BYTES - 1024
 
-_Entry = TypeVar("_Entry", bound=Message)
 
-
-def first_that_fit(entries: Iterable[_Entry], max_bytes: int = _LIST_BYTES) -> list[_Entry]:
+def first_that_fit[Entry: Message](
+    entries: Iterable[Entry], max_bytes: int = _LIST_BYTES
+) -> list[Entry]:
     """The leading entries that fit into a response, and at least one. For callers that ask for the rest later."""
-    kept: list[_Entry] = []
+    kept: list[Entry] = []
     for entry in entries:
         max_bytes -= entry.ByteSize() + _ENTRY_HEADER_BYTES
         if kept and max_bytes < 0:

@@ -1,7 +1,5 @@
 """Span, metrics, log line and status of a served RPC."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -4,15 +4,13 @@ import asyncio
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from aquifer_core.bounds import services as bounds
 from aquifer_core.bounds.bound import Bound
 from aquifer_core.errors import DeadlineExceededError, ErrorReason, RemoteStorageUnavailableError
 
 from aquifer_rpc.server.request_limits import check_elements
-
-T = TypeVar("T")
 
 _MANAGER: Final = "/aquifer.manager.v1.RemoteLogManagerService/"
 _OPEN_STREAMS: Final[Mapping[str, Bound]] = {
@@ -64,7 +62,7 @@ def busy(bound: Bound, amount: int) -> RemoteStorageUnavailableError:
     )
 
 
-async def unless_stalled(step: Awaitable[T]) -> T:
+async def unless_stalled[T](step: Awaitable[T]) -> T:
     """Waits for the caller to send or read a message; raises `DeadlineExceededError` if it does not."""
     bound = bounds.STREAM_STALL
     try:

@@ -11,7 +11,7 @@ from opentelemetry.metrics import CallbackOptions, Observation
 
 from aquifer_rpc.telemetry import semconv
 
-_GAUGES: Final["weakref.WeakSet[FindingsGauge]"] = weakref.WeakSet()
+_GAUGES: Final[weakref.WeakSet[FindingsGauge]] = weakref.WeakSet()
 
 
 class FindingsGauge:

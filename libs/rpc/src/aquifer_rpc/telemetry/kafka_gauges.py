@@ -28,7 +28,7 @@ _METRICS: Final = (
     semconv.KAFKA_TASKS_FAILING,
 )
 _TASKS: Final = {pb.KAFKA_TASK_COPY: "copy", pb.KAFKA_TASK_EXPIRATION: "expiration"}
-_GAUGES: Final["weakref.WeakSet[KafkaGauges]"] = weakref.WeakSet()
+_GAUGES: Final[weakref.WeakSet[KafkaGauges]] = weakref.WeakSet()
 
 
 class KafkaGauges:

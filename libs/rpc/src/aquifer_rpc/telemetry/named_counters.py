@@ -19,7 +19,7 @@ DELETED: Final = "(deleted)"
 IDLE_S: Final = 24 * 3600.0
 """A series that has not changed for this long ends. It starts again from zero if it is counted later."""
 
-_TOPIC_COUNTERS: Final["WeakSet[NamedCounter]"] = WeakSet()
+_TOPIC_COUNTERS: Final[WeakSet[NamedCounter]] = WeakSet()
 
 
 @dataclass(slots=True)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import grpc
 from opentelemetry.exporter.otlp.proto.grpc.metric_exporter import OTLPMetricExporter
@@ -18,8 +18,6 @@ from aquifer_rpc.tls.files import TlsFiles
 _INTERVAL_S: Final = 5.0
 # Collectors reject messages above 4 MiB; a histogram point is about 400 bytes.
 _MAX_POINTS: Final = 4_000
-
-E = TypeVar("E", bound=SpanExporter | MetricExporter)
 
 
 def span_exporter(to: Destination) -> SpanExporter:
@@ -79,7 +77,7 @@ def _files(to: Destination) -> TlsFiles | None:
     )
 
 
-class _Renewed(Generic[E]):
+class _Renewed[E: SpanExporter | MetricExporter]:
     """An exporter that is recreated when the TLS files change. Not thread-safe."""
 
     def __init__(

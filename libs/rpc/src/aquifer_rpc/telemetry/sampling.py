@@ -55,7 +55,7 @@ class SamplingRule:
     is_default: bool = False
 
     @staticmethod
-    def of(settings: TelemetrySettings) -> "SamplingRule":
+    def of(settings: TelemetrySettings) -> SamplingRule:
         """Builds the rule from `sample_ratio` if that is set, and otherwise from `OTEL_TRACES_SAMPLER`."""
         if "sample_ratio" in settings.model_fields_set:
             return SamplingRule(ratio=settings.sample_ratio)

@@ -10,7 +10,6 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from importlib.metadata import entry_points
-from typing import TypeVar
 
 import structlog
 from aquifer_core import __version__
@@ -33,7 +32,6 @@ from aquifer_rpc.telemetry.zeroes import start_at_zero
 
 logger = structlog.get_logger(__name__)
 
-E = TypeVar("E")
 
 _MAX_BATCH_SPANS = 512
 _SPAN_DELAY_MS = 1000
@@ -101,7 +99,7 @@ def _configure_propagators() -> None:
         use_propagator(CompositePropagator(found))
 
 
-def _exporters(
+def _exporters[E](
     settings: TelemetrySettings,
     signal: variables.Signal,
     otlp: Callable[[variables.Destination], E],

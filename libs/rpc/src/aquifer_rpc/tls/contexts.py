@@ -39,7 +39,7 @@ class ReloadingContext(ssl.SSLContext):
     This is the only method that asyncio and uvloop call on a server's context.
     """
 
-    def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> "ReloadingContext":
+    def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> ReloadingContext:
         context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
         context._newest_context = newest
         return context

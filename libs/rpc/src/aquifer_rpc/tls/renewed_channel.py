@@ -69,7 +69,7 @@ class ReloadingChannel(grpc.aio.Channel):
             self._retire(former)
         return self._connection
 
-    async def __aenter__(self) -> "ReloadingChannel":
+    async def __aenter__(self) -> ReloadingChannel:
         return self
 
     async def __aexit__(self, exc_type: Any, exc_val: Any, exc_tb: Any) -> None:

@@ -113,7 +113,7 @@ class RememberedResults:
                 self.size_bytes += len(added) // _FIELDS * _RESULT_BYTES
                 self._indexes.pop(file, None)
 
-    def _results_of(self, file: bytes) -> "array[int] | None":
+    def _results_of(self, file: bytes) -> array[int] | None:
         """Returns a file's results, which may be new; None if it is at or below the floor."""
         if (results := self._files.get(file)) is None and wal_epoch_of(file) > self.floor:
             results = self._files[file] = array("q")

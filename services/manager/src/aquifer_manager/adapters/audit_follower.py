@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import aclosing
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets
 from aquifer.metadata.v1.audit_service_pb2 import ListChangedTopicsRequest, StoredOffsets
@@ -37,8 +37,6 @@ from aquifer_manager.domain.audit import Survey
 _SWEEP_INTERVAL_S: Final = 3600.0
 _TOPICS_PER_REQUEST: Final = 1_000
 _WATCH_DEADLINE_S: Final = 60.0
-
-_V = TypeVar("_V")
 
 
 class _Copy:
@@ -215,14 +213,14 @@ def _pages(topic_ids: Iterable[str]) -> list[list[str]]:
     ]
 
 
-def _by_topic(topic_ids: Collection[str], values: Mapping[Key, _V]) -> dict[str, dict[Key, _V]]:
-    grouped = defaultdict[str, dict[Key, _V]](dict, {topic_id: {} for topic_id in topic_ids})
+def _by_topic[V](topic_ids: Collection[str], values: Mapping[Key, V]) -> dict[str, dict[Key, V]]:
+    grouped = defaultdict[str, dict[Key, V]](dict, {topic_id: {} for topic_id in topic_ids})
     for (topic_id, partition), value in values.items():
         grouped[topic_id][topic_id, partition] = value
     return grouped
 
 
-def _of_topics(topic_ids: Iterable[str], grouped: Mapping[str, Mapping[Key, _V]]) -> dict[Key, _V]:
+def _of_topics[V](topic_ids: Iterable[str], grouped: Mapping[str, Mapping[Key, V]]) -> dict[Key, V]:
     return {key: value for topic_id in topic_ids for key, value in grouped[topic_id].items()}
 
 

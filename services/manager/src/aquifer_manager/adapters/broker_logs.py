@@ -63,7 +63,9 @@ class GrpcBrokerLogs:
 
     async def _describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
         known = [self._lineages.get(query.topic_id_partition, ()) for query in queries]
-        request = pb.DescribeLogsRequest(logs=map(query_with_known_epochs, queries, known))
+        request = pb.DescribeLogsRequest(
+            logs=map(query_with_known_epochs, queries, known, strict=True)
+        )
         check_incarnation = self._incarnation_check()
         with self._unresponsive.watched():
             answer = await call_unary(
@@ -72,7 +74,7 @@ class GrpcBrokerLogs:
         check_incarnation(answer.incarnation)
         if len(answer.logs) != len(queries):
             raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
-        logs = list(map(description_with_known_epochs, answer.logs, known))
+        logs = list(map(description_with_known_epochs, answer.logs, known, strict=True))
         for log in filter(None, logs):
             if len(log.leader_epochs) > _SHORT_LINEAGE:
                 self._lineages[log.topic_id_partition] = log.leader_epochs
@@ -156,7 +158,7 @@ class GrpcBrokerLogs:
 
     async def wal_reports(
         self, partitions: Sequence[TopicIdPartition]
-    ) -> AsyncGenerator[WalReport, None]:
+    ) -> AsyncGenerator[WalReport]:
         """Yields the WAL references of the partitions that the broker can report on."""
         request = pb.ReportWalReferencesRequest(partitions=map(convert.tip_to_pb, partitions))
         responses = call_stream(self._stub.ReportWalReferences, request)
@@ -194,7 +196,7 @@ class _UnresponsiveBroker:
             self._until_s = now_s + _PROBE_INTERVAL_S
         try:
             yield
-        except (UnavailableError, DeadlineExceededError):
+        except UnavailableError, DeadlineExceededError:
             self._timed_out = True
             self._until_s = time.monotonic() + _PROBE_INTERVAL_S
             raise

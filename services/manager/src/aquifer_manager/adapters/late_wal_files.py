@@ -31,7 +31,7 @@ class LateWalFiles:
         """Returns a finding if the last listing had late files."""
         return self._findings
 
-    async def _without_late(self, store: ListedFiles) -> AsyncGenerator[WalFile, None]:
+    async def _without_late(self, store: ListedFiles) -> AsyncGenerator[WalFile]:
         pages = call_stream(self._stub.ListReadWalFiles, pb.ListReadWalFilesRequest())
         rebuilds = [page async for page in pages]
         count, example = 0, None
@@ -52,9 +52,9 @@ class LateWalFiles:
 @dataclass(frozen=True, slots=True)
 class _Filtered:
     store: ListedFiles
-    listing: Callable[[ListedFiles], AsyncGenerator[WalFile, None]]
+    listing: Callable[[ListedFiles], AsyncGenerator[WalFile]]
 
-    def stream(self) -> AsyncGenerator[WalFile, None]:
+    def stream(self) -> AsyncGenerator[WalFile]:
         return self.listing(self.store)
 
     async def delete_each(self, files: Sequence[WalFileId]) -> Mapping[WalFileId, str]:

@@ -85,7 +85,7 @@ class GaugeSource(Protocol):
         ...
 
 
-_SOURCES: Final["weakref.WeakSet[GaugeSource]"] = weakref.WeakSet()
+_SOURCES: Final[weakref.WeakSet[GaugeSource]] = weakref.WeakSet()
 
 
 def observe(source: GaugeSource) -> None:

@@ -12,7 +12,7 @@ from aquifer_manager.domain.wal_epochs import EpochCollector
 from aquifer_manager.domain.wal_file_manager import WalFileManager
 
 _METER: Final = metrics.get_meter("aquifer_manager")
-_MANAGERS: Final["weakref.WeakKeyDictionary[WalFileManager, EpochCollector]"] = (
+_MANAGERS: Final[weakref.WeakKeyDictionary[WalFileManager, EpochCollector]] = (
     weakref.WeakKeyDictionary()
 )
 

@@ -123,7 +123,7 @@ class Audits:
         if failed := await asyncio.to_thread(_failures, survey):
             again = await asyncio.to_thread(_failures, survey := await gather())
             failed = {
-                where: Unaccounted(*map(_common, unaccounted, again[where]))
+                where: Unaccounted(*map(_common, unaccounted, again[where], strict=True))
                 for where, unaccounted in failed.items()
                 if where in again
             }

@@ -1,7 +1,7 @@
 """Retries idempotent operations until a deadline."""
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.errors import (
     AquiferError,
@@ -16,10 +16,7 @@ RETRIABLE: Final = (UnavailableError, DeadlineExceededError, ConcurrentUpdateErr
 """Retriable errors. After the first two, the operation may have taken effect."""
 
 
-T = TypeVar("T")
-
-
-async def retry_until(
+async def retry_until[T](
     operation: Callable[[], Awaitable[T]],
     *,
     backoff: Backoff,

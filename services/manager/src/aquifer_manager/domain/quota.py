@@ -34,7 +34,7 @@ class ByteQuota:
         """Changes the limit; a debt is paid at the new rate."""
         self._bucket.set_rate(bytes_per_second)
 
-    def try_reserve(self, size_bytes: int) -> "Reservation":
+    def try_reserve(self, size_bytes: int) -> Reservation:
         """Takes bytes out of the bucket.
 
         Raises:

@@ -294,7 +294,7 @@ class RemoteLogManager:
         """See `Scheduler.health`."""
         return self._scheduler.health()
 
-    async def watch_partitions(self, topic: str = "") -> AsyncGenerator[list[PartitionView], None]:
+    async def watch_partitions(self, topic: str = "") -> AsyncGenerator[list[PartitionView]]:
         """Yield all partitions (or one topic's), then each state change. Elapsed time alone is not a change."""
         seen: dict[TopicIdPartition, PartitionView] = {}
         while True:

@@ -1,7 +1,7 @@
 """Sends deletions of WAL files or mirror objects to the store, and tracks the objects that it keeps."""
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.concurrency.fan_out import gather_all
@@ -9,13 +9,12 @@ from aquifer_core.health.findings import Finding, FindingCode
 
 logger = structlog.get_logger(__name__)
 
-_N = TypeVar("_N", bound=Hashable)
 
 _PER_REQUEST: Final = 250
 _REQUESTS_AT_ONCE: Final = 4
 _REPORTED_AFTER_PASSES: Final = 3
 
-Delete = Callable[[Sequence[_N]], Awaitable[Mapping[_N, str]]]
+type Delete[_N: Hashable] = Callable[[Sequence[_N]], Awaitable[Mapping[_N, str]]]
 """Deletes objects, and returns the cause for each that is left."""
 
 
@@ -24,14 +23,14 @@ class _Failure(NamedTuple):
     cause: str
 
 
-class Deletions(Generic[_N]):
+class Deletions[N: Hashable]:
     """Deletes one kind of object. An object that cannot be deleted delays no other."""
 
     def __init__(self, kind: str) -> None:
         """`kind` names the objects in the plural."""
         self._kind = kind
         self._passes = 0
-        self._failed: dict[_N, _Failure] = {}
+        self._failed: dict[N, _Failure] = {}
         """The objects whose last deletion failed, least recently tried first."""
 
     @property
@@ -57,7 +56,7 @@ class Deletions(Generic[_N]):
         """Drops all failures, when no object is left."""
         self._failed.clear()
 
-    async def run(self, names: Sequence[_N], delete: Delete[_N]) -> None:
+    async def run(self, names: Sequence[N], delete: Delete[N]) -> None:
         """Makes one pass over all objects that should go.
 
         Objects that failed before come last, until a batch of them fails entirely. A bucket that locks every
@@ -81,7 +80,7 @@ class Deletions(Generic[_N]):
             if not await self._send(batch, delete):
                 return
 
-    async def _send(self, batch: Sequence[_N], delete: Delete[_N]) -> int:
+    async def _send(self, batch: Sequence[N], delete: Delete[N]) -> int:
         """Deletes one batch, notes the failures, and returns how many objects were deleted."""
         causes = await delete(batch)
         if new := [cause for name, cause in causes.items() if name not in self._failed]:
@@ -94,5 +93,5 @@ class Deletions(Generic[_N]):
         return len(batch) - len(causes)
 
 
-def _batches(names: Sequence[_N]) -> list[Sequence[_N]]:
+def _batches[N: Hashable](names: Sequence[N]) -> list[Sequence[N]]:
     return [names[at : at + _PER_REQUEST] for at in range(0, len(names), _PER_REQUEST)]

@@ -27,7 +27,7 @@ _MAX_KNOWN_FILES: Final = 200_000
 class ListedFiles(Protocol):
     """The WAL files of one namespace."""
 
-    def stream(self) -> AsyncGenerator[WalFile, None]:
+    def stream(self) -> AsyncGenerator[WalFile]:
         """Lists the files."""
 
     async def delete_each(self, files: Sequence[WalFileId]) -> Mapping[WalFileId, str]:

@@ -58,7 +58,7 @@ class WalFileManager:
         *,
         store_of: Callable[[str], StoredWal],
         brokers: Callable[[], Sequence[Broker]],
-        reports: Callable[[str, Sequence[TopicIdPartition]], AsyncGenerator[wal.WalReport, None]],
+        reports: Callable[[str, Sequence[TopicIdPartition]], AsyncGenerator[wal.WalReport]],
     ) -> None:
         """`store_of` takes a cluster id; `reports` takes a broker's address."""
         self._catalog = catalog

@@ -246,7 +246,7 @@ class ClusterWatch(Protocol):
 
     def changes(
         self, from_version: int, *, accepts_partial: bool = False
-    ) -> AsyncGenerator[ClusterUpdate, None]:
+    ) -> AsyncGenerator[ClusterUpdate]:
         """A snapshot when `from_version` is 0 or too old, then every change after it, indefinitely.
 
         Watchers of the same change get the same object. Only with `accepts_partial` does a delta have

@@ -123,7 +123,7 @@ class AuditServicer(AuditServiceServicer):
         )
         return pb.ListEarlyDeletionsResponse(
             partitions=[
-                pb.EarlyDeletion(**preview._asdict() | {"topic_id": str(preview.topic_id)})
+                pb.EarlyDeletion(**dict(preview._asdict(), topic_id=str(preview.topic_id)))
                 for preview in deletions
             ]
         )

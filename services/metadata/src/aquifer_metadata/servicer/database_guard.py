@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import WatchClusterMetadataResponse
 from aquifer.metadata.v1.segment_watch_service_pb2 import WatchSegmentsResponse
@@ -19,8 +19,6 @@ from aquifer_rpc.server.guard import GuardedCall
 
 from aquifer_metadata.domain.rollback import RollbackDetector
 from aquifer_metadata.domain.roster.level import LevelKeeper
-
-T = TypeVar("T")
 
 _NO_NEW_POSITION: Final = (
     *("Describe", "Fetch", "Find", "Get", "Is", "List", "Sample", "Summarize", "Sync"),
@@ -72,7 +70,7 @@ class DatabaseGuard:
         self._detector = detector
         self._levels = levels
 
-    async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
+    async def unary[T](self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
         if call.name in _UNGUARDED:
             return await handle()
         detector, is_admitted = self._detector, await self._admit(call)
@@ -93,9 +91,7 @@ class DatabaseGuard:
         call.set_trailers(trailers | {IDENTITY_HEADER: detector.identity})
         return response
 
-    async def stream(
-        self, call: GuardedCall, responses: AsyncGenerator[T, None]
-    ) -> AsyncGenerator[T, None]:
+    async def stream[T](self, call: GuardedCall, responses: AsyncGenerator[T]) -> AsyncGenerator[T]:
         async with aclosing(responses):
             if not await self._admit(call):
                 async for response in responses:

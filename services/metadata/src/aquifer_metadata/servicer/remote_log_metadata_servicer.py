@@ -1,7 +1,7 @@
 """gRPC servicer of RemoteLogMetadataService."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc.aio
 from aquifer.common.v1 import partition_pb2
@@ -31,7 +31,7 @@ from aquifer_metadata.servicer.messages import in_pages
 from aquifer_metadata.servicer.partition_summaries import summaries_from_request, summary_to_pb
 
 # In quotes: the class is generic in its stub only.
-Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
+type Context = grpc.aio.ServicerContext[Any, Any]
 
 
 _RUN_BYTES = 1 << 20

@@ -9,7 +9,7 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from uuid import uuid4
 
 from aquifer_core.errors import (
@@ -32,8 +32,6 @@ from aquifer_storage.domain.ports import (
     Surcharges,
     Written,
 )
-
-_T = TypeVar("_T")
 
 _TEMPORARY: Final = ".uploads"
 _TEMPORARY_NAME: Final = re.compile(r"(?:[0-9a-f]{32}|probe)-[0-9a-f]{32}")
@@ -111,7 +109,7 @@ class FilesystemObjectStore:
 
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         for length_bytes in lengths_bytes:
             yield await self.get(key, position, length_bytes)
             position += length_bytes
@@ -164,9 +162,9 @@ class FilesystemObjectStore:
     async def close(self) -> None:
         self._threads.close()
 
-    async def request(
-        self, operation: str, key: str, call: Callable[[], _T], sent_bytes: int = 0
-    ) -> _T:
+    async def request[T](
+        self, operation: str, key: str, call: Callable[[], T], sent_bytes: int = 0
+    ) -> T:
         """Run an operation in a worker thread."""
         with self.totals.record(operation, key, body_bytes=sent_bytes) as record:
             try:

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import ExitStack, aclosing, suppress
 from functools import partial
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -42,17 +42,13 @@ class BlockingClient(Protocol):
     def close(self) -> None: ...
 
 
-_C = TypeVar("_C", bound=BlockingClient)
-_T = TypeVar("_T")
-
-
 class _OpenResponse(NamedTuple):
     body: BaseHTTPResponse
     record: RequestRecord
     resources: ExitStack
 
 
-class HttpObjectStore(ABC, Generic[_C]):
+class HttpObjectStore[C: BlockingClient](ABC):
     """The part of `domain.ports.ObjectStore` that does not depend on the store's API.
 
     A request waits for its connection on the event loop, because a waiting thread could block the connection's holder. Streaming reads hold a
@@ -62,7 +58,7 @@ class HttpObjectStore(ABC, Generic[_C]):
     def __init__(
         self,
         name: str,
-        client: _C,
+        client: C,
         *,
         connections: int,
         hedge_ratio: float,
@@ -93,7 +89,7 @@ class HttpObjectStore(ABC, Generic[_C]):
 
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Read adjacent ranges with one request, resuming if it is interrupted."""
         retries = Retries(self._retry_timeout_s, self._clock)
         done = 0
@@ -136,9 +132,9 @@ class HttpObjectStore(ABC, Generic[_C]):
         self._threads.close()
         self._client.close()
 
-    async def request(
-        self, operation: str, key: str, call: Callable[[_C], _T], sent_bytes: int = 0
-    ) -> _T:
+    async def request[T](
+        self, operation: str, key: str, call: Callable[[C], T], sent_bytes: int = 0
+    ) -> T:
         """Make a request in a thread, with retries until the timeout."""
         retries = Retries(self._retry_timeout_s, self._clock)
         while True:
@@ -149,7 +145,7 @@ class HttpObjectStore(ABC, Generic[_C]):
                 has_new_credentials = credentials is not self._credentials()
                 await retries.pause(error, has_new_credentials=has_new_credentials)
 
-    async def _put_object(self, key: str, data: Buffer, write: Callable[[_C], bool]) -> Written:
+    async def _put_object(self, key: str, data: Buffer, write: Callable[[C], bool]) -> Written:
         """Send a write, which returns whether the store has confirmed its checksum.
 
         If a conditional write took effect and its response was lost, the retry fails its own
@@ -160,7 +156,7 @@ class HttpObjectStore(ABC, Generic[_C]):
         """
         attempts = 0
 
-        def counted(client: _C) -> bool:
+        def counted(client: C) -> bool:
             nonlocal attempts
             attempts += 1
             return write(client)
@@ -176,14 +172,14 @@ class HttpObjectStore(ABC, Generic[_C]):
     async def _holds(self, key: str, data: Buffer) -> bool:
         return await self.size_bytes(key) == len(data) and await is_stored(self, key, data)
 
-    async def _attempt(
+    async def _attempt[T](
         self,
         operation: str,
         key: str,
-        call: Callable[[_C], _T],
+        call: Callable[[C], T],
         sent_bytes: int = 0,
         attempt: int = 1,
-    ) -> _T:
+    ) -> T:
         async with self._limits.slot(operation, key), self._connections:
             with self.totals.record(
                 operation, key, attempt=attempt, body_bytes=sent_bytes
@@ -198,7 +194,7 @@ class HttpObjectStore(ABC, Generic[_C]):
 
     async def _read_once(
         self, key: str, position: int, lengths_bytes: Sequence[int], attempt: int
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Read ranges with one request."""
         total_bytes = sum(lengths_bytes)
         async with self._read_connections:
@@ -231,7 +227,7 @@ class HttpObjectStore(ABC, Generic[_C]):
     ) -> _OpenResponse:
         """Send a GET. The permit is released when the response starts, since the reader sets the pace from then on."""
 
-        def send(client: _C) -> BaseHTTPResponse:
+        def send(client: C) -> BaseHTTPResponse:
             with timer:
                 body = client.open(key, position, size_bytes)
             resources.callback(release, body)  # here, as a cancelled caller gets no result
@@ -252,5 +248,5 @@ class HttpObjectStore(ABC, Generic[_C]):
         return None
 
     @abstractmethod
-    async def _run(self, operation: str, key: str, call: Callable[[_C], _T]) -> _T:
+    async def _run[T](self, operation: str, key: str, call: Callable[[C], T]) -> T:
         """Run a call in a thread, and translate its error."""

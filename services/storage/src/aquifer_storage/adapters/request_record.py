@@ -47,7 +47,7 @@ class RequestTotals:
 
     def record(
         self, operation: str, key: str, *, attempt: int = 1, body_bytes: int = 0
-    ) -> "RequestRecord":
+    ) -> RequestRecord:
         """Return the context of one request."""
         return RequestRecord(self, operation, key, attempt, body_bytes)
 

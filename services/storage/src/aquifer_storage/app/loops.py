@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from aquifer_core.errors import AquiferError
 from aquifer_core.runtime.clock import SystemClock
@@ -30,8 +30,8 @@ from aquifer_storage.settings import StorageSettings
 
 _SWEEP_DEADLINE_S: Final = 3600.0
 
-Store: TypeAlias = S3ObjectStore | CloudObjectStore | FilesystemObjectStore
-Guard: TypeAlias = Callable[[], Awaitable[None]] | None
+type Store = S3ObjectStore | CloudObjectStore | FilesystemObjectStore
+type Guard = Callable[[], Awaitable[None]] | None
 """Raises unless the store may be changed."""
 
 

@@ -115,7 +115,7 @@ class JournalMirrors:
         failed = await self._deleter.delete(list(by_key))
         return {by_key[key]: error for key, error in failed.items()}
 
-    async def key_references(self) -> AsyncGenerator[KeyReference, None]:
+    async def key_references(self) -> AsyncGenerator[KeyReference]:
         """Yields the keys that all clusters' mirrors need. A corrupt object is an error, because an intact copy of it may need any key."""
         async for key, data in self._scan():
             if (wrapped := StoredRounds.decode(key, data).key) is not None:

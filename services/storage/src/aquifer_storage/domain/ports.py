@@ -114,9 +114,7 @@ class ObjectStore(Protocol):
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
         """Read a range, truncated at the object's end."""
 
-    def read(
-        self, key: str, position: int, lengths_bytes: Sequence[int]
-    ) -> AsyncGenerator[bytes, None]:
+    def read(self, key: str, position: int, lengths_bytes: Sequence[int]) -> AsyncGenerator[bytes]:
         """Read adjacent ranges with one request, sequentially, as they are asked for.
 
         A range that reaches past the object's end is truncated. Closing the iterator ends the

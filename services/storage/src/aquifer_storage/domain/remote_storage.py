@@ -156,7 +156,7 @@ class RemoteStorage(RemoteStorageManager):
         ring = self._transforms.key_ring
         return [] if ring is None else sorted(await ring.fingerprints())
 
-    async def key_references(self) -> AsyncGenerator[KeyReference, None]:
+    async def key_references(self) -> AsyncGenerator[KeyReference]:
         """Everything in the store that needs a key; raises if the listing may be incomplete."""
         await self.require_identity()
         for source in self.key_sources:
@@ -201,7 +201,7 @@ class RemoteStorage(RemoteStorageManager):
         end_position: int | None = None,
         *,
         may_continue: bool = False,
-    ) -> AsyncGenerator[memoryview, None]:
+    ) -> AsyncGenerator[memoryview]:
         """The original log's bytes of a range of positions; `may_continue` reads ahead past its end."""
         return self._reader.fetch_log_segment(
             metadata, start_position, end_position, may_continue=may_continue
@@ -235,7 +235,7 @@ class RemoteStorage(RemoteStorageManager):
         *,
         min_one_batch: bool = True,
         next_segment: RemoteLogSegmentMetadata | None = None,
-    ) -> AsyncGenerator[tuple[int, memoryview], None]:
+    ) -> AsyncGenerator[tuple[int, memoryview]]:
         """Like `fetch_records`, but yields each piece with its position in the log."""
         return self._reader.fetch_records(
             metadata,
@@ -275,7 +275,7 @@ class RemoteStorage(RemoteStorageManager):
         metadata: RemoteLogSegmentMetadata,
         start_position: int = 0,
         end_position: int | None = None,
-    ) -> AsyncGenerator[WarmProgress, None]:
+    ) -> AsyncGenerator[WarmProgress]:
         """Loads as much of a byte range into the caches as fits."""
         return self._warmer.warm(metadata, start_position, end_position)
 

@@ -5,7 +5,7 @@ The indexes come first and the log last, so a copy needs memory for the indexes 
 
 from collections import deque
 from collections.abc import AsyncIterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer_core.bounds.services import SEGMENT_EPOCHS
@@ -25,7 +25,7 @@ _REQUIRED: Final = (
     pb.SEGMENT_PART_SEGMENT,
 )
 
-CopyMessage: TypeAlias = pb.CopyLogSegmentDataRequest | WireChunk
+type CopyMessage = pb.CopyLogSegmentDataRequest | WireChunk
 
 decode_copy_message: Final = decode_chunk_or(
     pb.CopyLogSegmentDataRequest.FromString, pb.CopyLogSegmentDataRequest.CHUNK_FIELD_NUMBER

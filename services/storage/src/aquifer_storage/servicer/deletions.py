@@ -1,16 +1,14 @@
 """Reports the objects that a deletion has left."""
 
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.errors import AquiferError
-
-_N = TypeVar("_N")
 
 _MAX_CAUSE_LENGTH: Final = 400
 
 
-def causes(failed: Mapping[_N, AquiferError], *, is_partial_allowed: bool) -> dict[_N, str]:
+def causes[N](failed: Mapping[N, AquiferError], *, is_partial_allowed: bool) -> dict[N, str]:
     """The cause for each object. A caller that takes any response for success gets the first error instead."""
     if failed and not is_partial_allowed:
         raise next(iter(failed.values()))

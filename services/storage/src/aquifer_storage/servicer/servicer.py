@@ -1,7 +1,5 @@
 """gRPC servicer of RemoteStorageService."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Final

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import aclosing, asynccontextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.storage.v1 import wal_storage_service_pb2 as pb
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceServicer
@@ -19,8 +19,6 @@ from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.domain.wal.keys import WalAddress
 from aquifer_storage.servicer.deletions import causes
-
-_T = TypeVar("_T")
 
 PUT_WAL_FILE: Final = "/aquifer.storage.v1.WalStorageService/PutWalFile"
 _PIECE_OVERHEAD_BYTES: Final = 512
@@ -157,7 +155,7 @@ def _section_sizes(header: pb.WalFileHeader) -> list[tuple[TopicIdPartition, int
     return sizes
 
 
-async def _stream_of(pieces: Iterable[_T]) -> AsyncIterator[_T]:
+async def _stream_of[T](pieces: Iterable[T]) -> AsyncIterator[T]:
     for piece in pieces:
         yield piece
 

@@ -31,7 +31,7 @@ class OvertakenClient(ManagerClient):
 
     async def fetch(
         self, request: RemoteFetch, deadline_s: float
-    ) -> AsyncGenerator[FetchPlan | bytes | memoryview, None]:
+    ) -> AsyncGenerator[FetchPlan | bytes | memoryview]:
         async with aclosing(super().fetch(request, deadline_s)) as answers:
             async for answer in answers:
                 yield answer

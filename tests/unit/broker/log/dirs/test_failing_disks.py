@@ -13,7 +13,7 @@ from fixtures.faults.held_disk import HeldCall
 
 async def flushing(
     workshop: LogWorkshop, monkeypatch: pytest.MonkeyPatch, failure: OSError
-) -> tuple[PartitionLog, HeldCall, "asyncio.Task[None]"]:
+) -> tuple[PartitionLog, HeldCall, asyncio.Task[None]]:
     """A log with a record whose flush has begun and will fail once it is released."""
     log = await workshop.open()
     await log.append(client_batch(), leader_epoch=0)

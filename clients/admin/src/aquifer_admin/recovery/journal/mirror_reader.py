@@ -89,7 +89,7 @@ class Generation:
         if entry[0] != Kind.NOTICE:  # A notice is about a log of another shard.
             known = self.bounds.setdefault(key, Bounds())
             if entry[0] == Kind.BOUNDS:
-                self.bounds[key] = Bounds(*map(max, known, Bounds.decode(entry)))
+                self.bounds[key] = Bounds(*map(max, known, Bounds.decode(entry), strict=True))
 
 
 def _is_spooled(entry: bytes) -> bool:

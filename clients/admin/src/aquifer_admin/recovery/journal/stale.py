@@ -175,7 +175,7 @@ class StaleBatches:
             data = await self._wal.read(where.file, where.position, where.size_bytes)
             append_materialised(stored, placeholder, data)
             return {record.key for record in open_batch(RecordBatch(bytes(stored)))}
-        except (CorruptDataError, RemoteResourceNotFoundError):
+        except CorruptDataError, RemoteResourceNotFoundError:
             return frozenset()
 
     @cached_property

@@ -48,7 +48,7 @@ async def take_over(
         earlier = log.bounded(log.tiered(until=gap.start))
         try:
             before = await read_producers(storage, earlier)
-        except (CorruptDataError, RemoteResourceNotFoundError):
+        except CorruptDataError, RemoteResourceNotFoundError:
             continue
         _place_remembered(log, gap, producers)
         held = _offsets_of(_later_segments(log, gap.start))
@@ -168,7 +168,7 @@ async def _restore_entries(
 
 async def _read_batches(
     storage: Storage, segments: Sequence[Segment], offsets: range
-) -> AsyncGenerator[RecordBatch, None]:
+) -> AsyncGenerator[RecordBatch]:
     offset = offsets.start
     for segment in segments:
         while (offset := max(offset, segment.start_offset)) in offsets:

@@ -141,7 +141,7 @@ class GroupCache:
             except GroupRefusedError:
                 self.discard(entry)
                 raise
-            except (AquiferError, TimeoutError):
+            except AquiferError, TimeoutError:
                 entry.failed_saves += 1
                 self._coordinator.saved(group, record, ErrorCode.coordinator_not_available)
                 raise

@@ -124,7 +124,7 @@ def _read(schema: Any, data: bytes) -> Any:
     try:
         array_check(schema)(memoryview(data), len(_VERSION_0))
         return entity_reader(schema)(data, len(_VERSION_0))[0]
-    except (SerialError, ValueError, IndexError, struct.error, ArrayTooLongError):
+    except SerialError, ValueError, IndexError, struct.error, ArrayTooLongError:
         raise GroupError(ErrorCode.inconsistent_group_protocol, "malformed metadata") from None
 
 

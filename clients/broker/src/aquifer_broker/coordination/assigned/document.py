@@ -75,7 +75,7 @@ def decode(document: str, now_ms: int) -> HeartbeatGroup | GroupRecord:
     if "packed" in classic:
         classic = json.loads(unpack_text(classic["packed"]))
     members = tuple(map(_member_record, classic["members"]))
-    return GroupRecord(**_known(GroupRecord, classic) | {"members": members})
+    return GroupRecord(**dict(_known(GroupRecord, classic), members=members))
 
 
 def _heartbeat_group(values: dict[str, Any], now_ms: int) -> HeartbeatGroup:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 from aquifer_core.bounds.coordination import CLASSIC_GROUP
@@ -40,7 +40,6 @@ from aquifer_broker.coordination.usage import CLASSIC, CONSUMER_PROTOCOL, GroupU
 
 logger = structlog.get_logger(__name__)
 
-Result = TypeVar("Result")
 
 # A tick visits every member, so those of a large group are spaced out.
 _MEMBERS_PER_PAUSE_MS: Final = 50
@@ -122,8 +121,8 @@ class GroupCoordinator:
     def _new_group(self, group_id: str) -> Group:
         return Group(group_id, self._settings, clock=self._clock, is_durable=self._is_durable)
 
-    async def _answer(
-        self, group: Group, unsaved: GroupRecord | None, answer: "asyncio.Future[Result]"
+    async def _answer[Result](
+        self, group: Group, unsaved: GroupRecord | None, answer: asyncio.Future[Result]
     ) -> Result:
         """Waits for a response, after storing what its request changed. The group reports failures."""
         self._arm(group)
@@ -384,7 +383,7 @@ def _now_ms() -> int:
     return -int(-asyncio.get_running_loop().time() * 1000 // 1)
 
 
-def _resolve(answer: "asyncio.Future[Result]") -> Callable[[Result], None]:
+def _resolve[Result](answer: asyncio.Future[Result]) -> Callable[[Result], None]:
     def resolve(result: Result) -> None:
         if not answer.done():
             answer.set_result(result)

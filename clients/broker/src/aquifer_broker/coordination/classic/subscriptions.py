@@ -22,7 +22,7 @@ def topics_of(subscriptions: Iterable[bytes]) -> frozenset[str] | None:
             _, size = read_int16(metadata, 0)
             _check_subscription(memoryview(metadata), size)
             subscription, _ = _read_subscription(metadata, size)
-        except (SerialError, ValueError, IndexError, struct.error, ArrayTooLongError):
+        except SerialError, ValueError, IndexError, struct.error, ArrayTooLongError:
             return None
         topics.update(subscription.topics)
     return frozenset(topics)

@@ -14,7 +14,7 @@ class _Write:
     partitions: frozenset[tuple[str, int]] | None
     done: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def conflicts_with(self, other: "_Write") -> bool:
+    def conflicts_with(self, other: _Write) -> bool:
         if self.partitions is None or other.partitions is None:
             return True
         return not self.partitions.isdisjoint(other.partitions)

@@ -26,7 +26,7 @@ _NO_LEADER: Final = CommitResult(ErrorCode.not_leader_or_follower, "the partitio
 @dataclass(slots=True, eq=False)
 class _Pending:
     batch: StoredBatch
-    resend: "_Resend | None" = None
+    resend: _Resend | None = None
     leader_epoch: int = -1
     first_leader_epoch: int = -1
     failures: int = 0

@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Container
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import structlog
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
@@ -29,16 +29,15 @@ _TO_HIGH_WATERMARK = -1
 _Key = tuple[str, int]
 
 
-_P = TypeVar("_P", bound=Partition)
 _Results = dict[_Key, int | ErrorCode]
 """The low watermark, or the error, of each partition."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Deletion(Generic[_P]):
+class _Deletion[P: Partition]:
     """A new log start that has passed Kafka's checks."""
 
-    partition: _P
+    partition: P
     leader_epoch: int
     offset: int
 

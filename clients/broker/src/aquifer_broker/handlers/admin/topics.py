@@ -195,7 +195,7 @@ class CreatePartitionsHandler(ApiHandler):
             code = creation_error_code(error)
             failed = [_growth(topic.name, code, str(error)) for topic in wanted]
             return {"results": [*failed, *refused.values()]}
-        return {"results": [*map(self._answer, wanted, results), *refused.values()]}
+        return {"results": [*map(self._answer, wanted, results, strict=True), *refused.values()]}
 
     def _misfit(self, requested: Any) -> str | None:
         """Says why assignments do not fit the topic. A coordinated one takes its declared or its shown number of replicas."""

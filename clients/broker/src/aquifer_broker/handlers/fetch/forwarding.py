@@ -6,7 +6,7 @@ import datetime
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from aquifer_core.errors import UnavailableError
 from kio.schema.errors import ErrorCode
@@ -22,12 +22,11 @@ from aquifer_broker.replication.partition import Partition
 
 _EPOCH_TIMEOUT_S: Final = 2.0
 
-Response = TypeVar("Response", bound=Mapping[str, Any])
 _Forwarded = tuple[Answer, Answer]
 """A request's topic element with one partition, and that partition's part of the response."""
 
 
-class LeaderForwarding(Generic[Response]):
+class LeaderForwarding[Response: Mapping[str, Any]]:
     """Wraps a handler whose response has the topics and partitions of its request, in order."""
 
     def __init__(
@@ -88,7 +87,7 @@ async def is_beyond_leader(
             response: OffsetForLeaderEpochResponse = await peer.request(
                 api_key, OffsetForLeaderEpochResponse.__version__, request
             )
-    except (UnavailableError, TimeoutError):
+    except UnavailableError, TimeoutError:
         return False
     found = response.topics[0].partitions[0]
     return not found.error_code and (found.end_offset < offset or found.leader_epoch < epoch)

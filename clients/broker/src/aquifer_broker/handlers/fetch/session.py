@@ -54,7 +54,7 @@ class SessionEntry:
         "topic",
     )
 
-    def __init__(self, session: "FetchSession", key: TopicKey, position: FetchPartition) -> None:
+    def __init__(self, session: FetchSession, key: TopicKey, position: FetchPartition) -> None:
         self.key = key
         self.position = position
         self.topic: TopicIdPartition | None = None

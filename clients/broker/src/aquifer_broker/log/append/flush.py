@@ -62,7 +62,7 @@ async def _save_leader_epochs(state: LogState) -> None:
     state.epochs_saved = True
     try:
         await on_disk(_write_epochs, state, text)
-    except (OSError, TooManyOpenFilesError):
+    except OSError, TooManyOpenFilesError:
         state.epochs_saved = False
         raise
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.bounds.bound import Bound
 from aquifer_core.bounds.records import (
@@ -24,7 +24,6 @@ from aquifer_core.formats.batches.work_meter import WorkMeter
 
 from aquifer_broker.log.errors import InvalidRecordError, RecordTooLargeError
 
-_T = TypeVar("_T")
 _PAUSE_EVERY: Final = 128
 
 
@@ -122,11 +121,11 @@ class LaneMeter(WorkMeter):
     def needs_renumbering(self, records: int) -> None:
         check_limit(RENUMBERED_RECORDS, records, InvalidRecordError)
 
-    def paced(self, records: Iterable[_T]) -> Iterable[_T]:
+    def paced[T](self, records: Iterable[T]) -> Iterable[T]:
         return records if self.lane.threads is None else _with_pauses(records)
 
 
-def _with_pauses(items: Iterable[_T]) -> Iterator[_T]:
+def _with_pauses[T](items: Iterable[T]) -> Iterator[T]:
     for number, item in enumerate(items, 1):
         yield item
         if not number % _PAUSE_EVERY:

@@ -57,7 +57,7 @@ def plain_headers(
             break
         try:
             deltas, is_keyed, is_sequential = scan_records(data[BATCH_HEADER_BYTES:], count, meter)
-        except (AquiferError, LaneOverrunError):
+        except AquiferError, LaneOverrunError:
             break
         if not (
             is_sequential

@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable, Hashable
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final
 from weakref import WeakValueDictionary
 
 from aquifer_core.bounds.records import DECOMPRESSED_REQUEST, VALIDATION_TIME
@@ -11,7 +11,6 @@ from aquifer_core.errors import InvalidRequestError
 
 from aquifer_broker.log.append.lanes import Lane, LaneMeter, check_limit
 
-_T = TypeVar("_T")
 _TURN_S: Final = 0.01
 
 _shares: Final[WeakValueDictionary[Hashable, asyncio.Semaphore]] = WeakValueDictionary()
@@ -54,12 +53,12 @@ class RequestWork:
             check_limit(DECOMPRESSED_REQUEST, self._decompressed_bytes, RequestBudgetError)
             check_limit(VALIDATION_TIME, int(self._cpu_s * 1000), RequestBudgetError)
 
-    def run_inline(self, lane: Lane, work: Callable[..., _T], *args: object) -> _T:
+    def run_inline[T](self, lane: Lane, work: Callable[..., T], *args: object) -> T:
         """Calls `work(meter, *args)` at once, and charges it to the request even if it fails."""
         # The thread's CPU clock needs a system call.
         return self._charged(time.perf_counter, lane, work, args)
 
-    async def run_in_thread(self, lane: Lane, work: Callable[..., _T], *args: object) -> _T:
+    async def run_in_thread[T](self, lane: Lane, work: Callable[..., T], *args: object) -> T:
         """Like `run_inline`, on the lane's threads. Clients that wait for them take turns."""
         loop = asyncio.get_running_loop()
         share = asyncio.Semaphore(lane.threads_per_client)
@@ -68,13 +67,13 @@ class RequestWork:
                 lane.threads, self._charged, time.thread_time, lane, work, args
             )
 
-    def _charged(
+    def _charged[T](
         self,
         clock: Callable[[], float],
         lane: Lane,
-        work: Callable[..., _T],
+        work: Callable[..., T],
         args: tuple[object, ...],
-    ) -> _T:
+    ) -> T:
         meter, started_s = LaneMeter(lane), clock()
         try:
             return work(meter, *args)

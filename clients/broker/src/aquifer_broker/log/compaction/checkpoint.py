@@ -19,14 +19,14 @@ class CleanerCheckpoint(NamedTuple):
     next_horizon_ms: int = LONG_MAX
 
     @classmethod
-    def load(cls, directory: Path, active_base_offset: int) -> "CleanerCheckpoint":
+    def load(cls, directory: Path, active_base_offset: int) -> CleanerCheckpoint:
         """Reads the file, and resets it if it is damaged or ahead of the log. Blocks."""
         try:
             [(_, fields)] = parse_checkpoint((directory / _NAME).read_bytes(), _NAME, 2)
             checkpoint = cls(*map(int, fields))
         except FileNotFoundError:
             return cls()
-        except (CorruptIndexError, ValueError):
+        except CorruptIndexError, ValueError:
             return cls().save(directory)
         return (
             checkpoint
@@ -39,7 +39,7 @@ class CleanerCheckpoint(NamedTuple):
         """Whether a log has the file. Blocks."""
         return (directory / _NAME).exists()
 
-    def save(self, directory: Path) -> "CleanerCheckpoint":
+    def save(self, directory: Path) -> CleanerCheckpoint:
         """Writes the file durably and returns this checkpoint. Blocks."""
         line = f"{self.first_dirty_offset} {self.next_horizon_ms}"
         write_atomically(directory / _NAME, format_checkpoint([line]))

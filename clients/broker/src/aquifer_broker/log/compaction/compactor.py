@@ -98,7 +98,7 @@ class LogCompactor:
             segments = await self._due_segments()
             if segments:
                 await self._run(segments, settings)
-        except (_RoundAbortedError, FileNotFoundError):
+        except _RoundAbortedError, FileNotFoundError:
             logger.info("compaction_interrupted", partition=str(state.topic_id_partition))
             return False
         except (AquiferError, OSError) as error:
@@ -278,9 +278,7 @@ class LogCompactor:
                 groups.append([segment])
         return groups
 
-    def _read(
-        self, segments: Sequence[LogSegment], end_offset: int
-    ) -> Generator[RecordBatch, None, None]:
+    def _read(self, segments: Sequence[LogSegment], end_offset: int) -> Generator[RecordBatch]:
         """Yields the verified batches of segments that end by `end_offset`. Runs in the worker thread."""
         for segment in segments:
             with closing(LogFile(segment.log_file.path)) as file:

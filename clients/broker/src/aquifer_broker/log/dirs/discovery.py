@@ -31,7 +31,7 @@ class FoundLog:
     reach: tuple[str, int]
 
     @classmethod
-    def read(cls, log_dir: LogDir, path: Path) -> "FoundLog":
+    def read(cls, log_dir: LogDir, path: Path) -> FoundLog:
         """Inspects a directory. After a disk failure, its state is unknown. Blocks."""
         try:
             with log_dir.guard:

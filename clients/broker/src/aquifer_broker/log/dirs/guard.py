@@ -22,7 +22,7 @@ class StorageGuard:
     __slots__ = ("_on_offline", "error", "path")
 
     def __init__(
-        self, path: Path, on_offline: Callable[["StorageGuard"], None] | None = None
+        self, path: Path, on_offline: Callable[[StorageGuard], None] | None = None
     ) -> None:
         self.path = path
         self.error: OSError | None = None
@@ -47,7 +47,7 @@ class StorageGuard:
         if self._on_offline is not None:
             self._on_offline(self)
 
-    def __enter__(self) -> "StorageGuard":
+    def __enter__(self) -> StorageGuard:
         self.check()
         return self
 
@@ -100,7 +100,7 @@ class LogGuard:
             raise self._gone()
         self._dir_guard.check()
 
-    def __enter__(self) -> "LogGuard":
+    def __enter__(self) -> LogGuard:
         self.check()
         self._users += 1
         return self

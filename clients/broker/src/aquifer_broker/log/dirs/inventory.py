@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.errors import CorruptIndexError, CorruptRecordError
@@ -19,8 +19,6 @@ from aquifer_core.formats.log_dir.partition_metadata import parse_partition_meta
 from aquifer_core.journal.placeholder import is_placeholder
 
 from aquifer_broker.log.dirs.log_dir import MAX_NAME_BYTES, STRAY_SUFFIX
-
-T = TypeVar("T")
 
 _STRAY_NAME: Final = re.compile(rf"(.+)\.[0-9a-f]{{32}}{STRAY_SUFFIX}")
 _WINDOW_BYTES: Final = 4096
@@ -112,10 +110,10 @@ def _has_placeholders(segment: Path) -> bool:
     return False
 
 
-def _read(path: Path, parse: Callable[[bytes], T]) -> T | None:
+def _read[T](path: Path, parse: Callable[[bytes], T]) -> T | None:
     try:
         return parse(path.read_bytes())
-    except (OSError, CorruptIndexError):
+    except OSError, CorruptIndexError:
         return None
 
 

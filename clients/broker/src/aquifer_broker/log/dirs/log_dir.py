@@ -243,7 +243,7 @@ def read_topic_id(directory: Path) -> KafkaUuid | None:
     """The topic id in `partition.metadata`; None when there is none that can be read. Blocks."""
     try:
         return parse_partition_metadata((directory / PARTITION_METADATA_NAME).read_bytes())
-    except (FileNotFoundError, CorruptIndexError):
+    except FileNotFoundError, CorruptIndexError:
         return None
 
 
@@ -260,6 +260,6 @@ def is_emptied(directory: Path) -> bool:
 def _read_broker_epoch(marker: Path) -> int:
     try:
         epoch = json.loads(marker.read_bytes())["brokerEpoch"]
-    except (FileNotFoundError, ValueError, KeyError, TypeError):
+    except FileNotFoundError, ValueError, KeyError, TypeError:
         return -1
     return epoch if isinstance(epoch, int) and 0 < epoch < 2**63 else -1

@@ -4,11 +4,10 @@ import shutil
 from collections.abc import Mapping
 from itertools import accumulate
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from aquifer_broker.log.dirs.log_dir import LogDir
 
-_K = TypeVar("_K")
 _WRITE_BYTES: Final = 16 << 20  # enough to close a log, or to recover its indexes
 
 
@@ -28,7 +27,7 @@ class Space(NamedTuple):
         """Whether a small write may fail, which would take the log dir offline."""
         return self.free_bytes < min(self.total_bytes // 1000, _WRITE_BYTES)
 
-    def worth_erasing(self, sizes: Mapping[_K, int]) -> list[_K]:
+    def worth_erasing[K](self, sizes: Mapping[K, int]) -> list[K]:
         """Returns the first of these logs that must go for a tenth of the disk to be free.
 
         The smallest stay, as long as together they would add at most a tenth to the free space, or take at most a thousandth of the disk.
@@ -52,7 +51,7 @@ class Shortage(NamedTuple):
     may_write: bool = False
     may_copy: bool = False
 
-    def given(self, space: Space) -> "Shortage":
+    def given(self, space: Space) -> Shortage:
         """Returns it with the flags that this space allows."""
         fits = self.size_bytes <= max(0, space.spare_bytes)
         return self._replace(may_write=not space.is_full, may_copy=fits and not space.is_full)

@@ -32,7 +32,7 @@ class DisklessSegment(WalBatches):
         self._latest_by_writer: dict[int, Coordinates] = {}
 
     @classmethod
-    def scan(cls, segment: LogSegment, started_ms: int) -> "DisklessSegment":
+    def scan(cls, segment: LogSegment, started_ms: int) -> DisklessSegment:
         """Summarizes the leading placeholders and control batches of a segment. Blocks."""
         summary, position = cls(segment, started_ms), -1
         try:

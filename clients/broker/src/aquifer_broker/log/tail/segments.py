@@ -66,7 +66,7 @@ class TailSegment(WalBatches):
             or (len(self.files) >= entries and size_bytes >= entries * config.index_interval_bytes)
         )
 
-    def folded(self) -> "TailSegment":
+    def folded(self) -> TailSegment:
         """Returns a copy without its batches, which takes constant memory."""
         whole = WalBatches(self.base_offset, self.started_ms)
         whole.files.append(None)

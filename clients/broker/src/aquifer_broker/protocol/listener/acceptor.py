@@ -115,7 +115,7 @@ class Acceptor:
                 return
             try:
                 accepted, address = listening.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 logger.warning("accept_failed", listener=self._listener, error=str(error))

@@ -19,8 +19,8 @@ KEY_LOCATION: Final = "aquifer.ssl.key.location"
 class KeyStores(TlsMaterial):
     """The stores of a listener at one moment. The inherited contents tell whether a PEM file has changed."""
 
-    trust: "Trust"
-    identity: "Identity"
+    trust: Trust
+    identity: Identity
 
 
 def read_key_stores(
@@ -83,7 +83,7 @@ def _store_password(store: str, value: Callable[[str], Any]) -> str:
         return decode_edited_text(Path(file).read_bytes()).strip()
     except NotUtf8Error as error:
         raise _invalid(f"{key}={file}: {error}") from None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise _invalid(f"{key} cannot be read; set it to a text file") from None
 
 

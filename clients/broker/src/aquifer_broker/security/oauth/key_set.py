@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import jwt
 from aquifer_core.bounds.connections import SIGNING_KEYS
@@ -32,7 +32,7 @@ _COORDINATE_BYTES: Final = {"EC P-256": 32, "EC P-384": 48, "EC P-521": 66}
 THUMBPRINTS: Final = {"x5t": "sha1", "x5t#S256": "sha256"}
 """The members of a key or of a token's header that name the key's certificate, with their hash algorithms."""
 
-Thumbprints: TypeAlias = tuple[tuple[str, str], ...]
+type Thumbprints = tuple[tuple[str, str], ...]
 """Pairs of a member of `THUMBPRINTS` and its value."""
 
 
@@ -60,7 +60,7 @@ class KeySet:
         """Raises `ValueError` if it is no key set, and `InvalidRequestError` if it has too many keys."""
         try:
             entries = json.loads(document)["keys"]
-        except (ValueError, RecursionError, TypeError, KeyError):
+        except ValueError, RecursionError, TypeError, KeyError:
             entries = None
         if not isinstance(entries, list):
             raise ValueError('its content is not a JSON object with a list of "keys"')
@@ -106,7 +106,7 @@ def _parse(members: Mapping[str, Any]) -> _Key:
         if not isinstance(members.get("kid", ""), str):
             raise _UnusableKeyError("its kid is not a string")
         return _Key(thumbprints=_thumbprints(members), verifiers=_verifiers(members))
-    except (jwt.PyJWTError, AttributeError, LookupError, TypeError, ValueError):
+    except jwt.PyJWTError, AttributeError, LookupError, TypeError, ValueError:
         # The library's text may quote the key, which may have private members.
         raise _UnusableKeyError("a member is missing or malformed") from None
 

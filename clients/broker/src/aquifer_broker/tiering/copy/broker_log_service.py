@@ -89,7 +89,7 @@ class BrokerLogs:
 
     async def copy_segment(
         self, metadata: RemoteLogSegmentMetadata, leader_epoch: int
-    ) -> AsyncGenerator[int | CopyResult, None]:
+    ) -> AsyncGenerator[int | CopyResult]:
         """Uploads a rolled segment: bytes sent so far, then the result. A change of leader does not stop it.
 
         Raises:

@@ -27,7 +27,7 @@ class _CountingSource:
 
 async def upload_segment(
     storage: RemoteStorageManager, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
-) -> AsyncGenerator[int | CopyResult, None]:
+) -> AsyncGenerator[int | CopyResult]:
     """Yields the bytes sent about once a second, and last the result. Closing the iterator cancels the upload.
 
     Raises:

@@ -159,7 +159,7 @@ class Verification:
         try:
             async with self._ports.lookups, asyncio.timeout(_LOOKUP_S):
                 await self._ports.storage.describe_segment(listed.segment)
-        except (RemoteResourceNotFoundError, CorruptDataError):
+        except RemoteResourceNotFoundError, CorruptDataError:
             return False
         return True
 

@@ -18,7 +18,7 @@ from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import Req, Res, call_stream, call_unary
+from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert import wal as wal_convert
 from aquifer_rpc.convert.manager import fetch_plan_from_pb, role_to_pb, topic_config_to_pb
 from aquifer_rpc.large_messages import large_bytes_or
@@ -211,7 +211,7 @@ class ManagerClient:
             self._wal.RegisterWalFile, RegisterWalFileRequest(file=wal_convert.file_to_pb(uploaded))
         )
 
-    async def _call(
+    async def _call[Req, Res](
         self,
         method: grpc.aio.UnaryUnaryMultiCallable[Req, Res],
         request: Req,
@@ -227,7 +227,7 @@ class ManagerClient:
 
     async def fetch(
         self, request: RemoteFetch, deadline_s: float
-    ) -> AsyncGenerator[FetchPlan | bytes | memoryview, None]:
+    ) -> AsyncGenerator[FetchPlan | bytes | memoryview]:
         """Yields the plan, then pieces of record batches. Closing the iterator stops the read.
 
         Raises:

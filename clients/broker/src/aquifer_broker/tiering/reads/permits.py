@@ -23,7 +23,7 @@ class Permit:
 
     __slots__ = ("_expiry", "_last_used_s", "_permits", "held", "reader")
 
-    def __init__(self, permits: "ReadPermits", reader: Hashable) -> None:
+    def __init__(self, permits: ReadPermits, reader: Hashable) -> None:
         self.reader = reader
         self.held = False
         self._permits = permits

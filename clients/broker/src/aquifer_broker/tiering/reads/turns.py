@@ -5,7 +5,7 @@ import itertools
 import math
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from aquifer_core.errors import ErrorReason, QuotaExceededError
 from aquifer_rpc.server.replica_limits import replica_pause_s
@@ -19,9 +19,6 @@ _MIN_RUNNING: Final = 2
 class _Sized(Protocol):
     @property
     def size_bytes(self) -> int: ...
-
-
-T = TypeVar("T", bound=_Sized)
 
 
 class _Queued(NamedTuple):
@@ -78,7 +75,7 @@ class ReadTurns:
         """Whether the source has refused a read in the last 30 s."""
         return asyncio.get_running_loop().time() < self._limited_until_s
 
-    async def run(
+    async def run[T: _Sized](
         self,
         key: Hashable,
         max_bytes: int,

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import structlog
 from aquifer_core.errors import NotLeaderError
@@ -22,7 +22,6 @@ from aquifer_broker.tiering.restore.remote_part import RemotePart, find_remote_p
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T", AwaitedLog, Replica)
 
 _AT_ONCE: Final = 16
 _INTERVAL_S: Final = 60.0
@@ -168,7 +167,7 @@ class LostLogs:
         await self._restoration.complete_leader_epochs(hosted.log)
         self._completed()
 
-    async def _for_each(
+    async def _for_each[T: (AwaitedLog, Replica)](
         self, items: Iterable[T], work: Callable[[T], Awaitable[None]]
     ) -> list[Exception]:
         """Processes every item with bounded concurrency, and returns the errors."""

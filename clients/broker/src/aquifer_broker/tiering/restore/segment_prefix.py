@@ -131,7 +131,7 @@ class SegmentPrefix:
         """
         try:
             snapshot = await fetch_producer_snapshot(self._storage, segment)
-        except (RemoteResourceNotFoundError, CorruptDataError):
+        except RemoteResourceNotFoundError, CorruptDataError:
             return ProducerState(segment.end_offset + 1)
         if snapshot is not None:
             try:

@@ -1,12 +1,10 @@
 """CRC-32C over any buffer."""
 
-from typing import TypeAlias
-
 from awscrt.checksums import crc32c as _extended  # type: ignore[import-untyped]
 
 __all__ = ["Buffer", "crc32c"]
 
-Buffer: TypeAlias = bytes | bytearray | memoryview
+Buffer = bytes | bytearray | memoryview
 """Input type of this package's parsers; a memoryview must be contiguous bytes."""
 
 

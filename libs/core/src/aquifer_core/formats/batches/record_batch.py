@@ -2,7 +2,7 @@
 
 import struct
 from collections.abc import Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.batch_layout import (
@@ -44,7 +44,7 @@ __all__ = [
     "validate_crc",
 ]
 
-BatchHeader: TypeAlias = tuple[int, ...]
+type BatchHeader = tuple[int, ...]
 """The unpacked header of a batch. `Field` names its indexes."""
 
 _LENGTH: Final = struct.Struct(">i")
@@ -81,7 +81,7 @@ class RecordBatch:
         self.position = position
 
     @classmethod
-    def _of(cls, view: memoryview, position: int, header: BatchHeader) -> "RecordBatch":
+    def _of(cls, view: memoryview, position: int, header: BatchHeader) -> RecordBatch:
         batch = cls.__new__(cls)
         batch._buffer = view
         batch.header = header
@@ -89,7 +89,7 @@ class RecordBatch:
         return batch
 
     @classmethod
-    def with_header(cls, buffer: Buffer, header: BatchHeader) -> "RecordBatch":
+    def with_header(cls, buffer: Buffer, header: BatchHeader) -> RecordBatch:
         """The batch at the start of a buffer, whose header the caller has read and checked."""
         batch = cls.__new__(cls)
         batch._buffer, batch.header, batch.position = memoryview(buffer), header, 0

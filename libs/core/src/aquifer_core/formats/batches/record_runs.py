@@ -43,7 +43,7 @@ def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | Non
     """Checks the run that starts with record `index` of `count`. Returns None if the caller must check that record by itself."""
     try:
         layout = _layout(data, start)
-    except (IndexError, CorruptRecordError):
+    except IndexError, CorruptRecordError:
         return None
     expected = _ONE_BYTE_DELTAS if index < len(_ONE_BYTE_DELTAS[0]) else _TWO_BYTE_DELTAS
     if layout is None or len(layout.offset) != len(expected):

@@ -1,11 +1,9 @@
 """Lets a caller limit and pace the work that depends on a batch's content."""
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 __all__ = ["UNMETERED", "WorkMeter"]
-
-_T = TypeVar("_T")
 
 
 class WorkMeter:
@@ -22,7 +20,7 @@ class WorkMeter:
     def needs_renumbering(self, records: int) -> None:
         """Notes that a batch of that many records has a wrong offset delta."""
 
-    def paced(self, records: Iterable[_T]) -> Iterable[_T]:
+    def paced[T](self, records: Iterable[T]) -> Iterable[T]:
         """Wraps the items of a loop that may be long, so that a subclass can pause or end it."""
         return records
 

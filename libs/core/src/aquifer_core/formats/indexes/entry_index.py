@@ -3,7 +3,7 @@
 import struct
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
-from typing import ClassVar, Final, Generic, TypeVar
+from typing import ClassVar, Final
 
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -13,10 +13,8 @@ __all__ = ["MAX_RELATIVE", "EntryIndex"]
 MAX_RELATIVE: Final = 0x7FFFFFFF
 """The largest offset relative to the base offset that an entry can hold."""
 
-E = TypeVar("E")
 
-
-class EntryIndex(ABC, Generic[E]):
+class EntryIndex[E](ABC):
     """Reader over the bytes of an index; entries are unpacked only when needed.
 
     Bytes of an incomplete last entry are not read; `sanity_check` reports them.

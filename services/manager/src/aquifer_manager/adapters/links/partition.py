@@ -383,7 +383,11 @@ class PartitionCopy:
         read = context.parts.storage.fetch_records(await self._last_segment(extent), offset, 1)
         async with closing(read) as pieces:
             ours = b"".join([piece async for piece in pieces])
-        return all(map(may_be_same_batch, islice(iter_batches(ours), 1), iter_batches(theirs)))
+        return all(
+            map(
+                may_be_same_batch, islice(iter_batches(ours), 1), iter_batches(theirs), strict=False
+            )
+        )
 
     async def _raise_start(
         self, offset: int, extent: SourceRange, configs: LinkedConfigs

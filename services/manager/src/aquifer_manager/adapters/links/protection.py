@@ -32,7 +32,7 @@ class Protection:
             return {}
         try:
             acls = await list_acls(source)
-        except (PermissionDeniedError, InvalidRequestError):
+        except PermissionDeniedError, InvalidRequestError:
             return dict.fromkeys(topics, True)
         self._due_s = clock.monotonic_s() + len(acls or ()) * ACL_S
         if acls is None or self._context.link.key_id:

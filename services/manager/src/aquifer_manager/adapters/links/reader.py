@@ -150,5 +150,5 @@ class SourceReader:
         try:
             async with closing(storage.fetch_records(self._segment, offset, max_bytes)) as pieces:
                 return b"".join([data async for data in batches_until(pieces, self._last_offset)])
-        except (RemoteResourceNotFoundError, CorruptDataError):
+        except RemoteResourceNotFoundError, CorruptDataError:
             return b""  # The leader may still have the records.

@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from aquifer_client.kafka.brokers import Address, UnreachableError, UnsupportedError, address_text
@@ -27,8 +27,6 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.escaping import shortened
 
 from aquifer_manager.domain.links.configs import LinkedConfigs, SourceConfig
-
-T = TypeVar("T")
 
 FETCH_BYTES: Final = 4 << 20
 
@@ -545,7 +543,7 @@ def refusal(request: str, code: Any) -> AquiferError:
     return InvalidRequestError(text)
 
 
-async def _at_leaders(
+async def _at_leaders[T](
     partitions: Iterable[SourcePartition],
     ask: Callable[[list[SourcePartition]], Awaitable[dict[SourcePartition, T | AquiferError]]],
 ) -> dict[SourcePartition, T | AquiferError]:

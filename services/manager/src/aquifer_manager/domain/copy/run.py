@@ -53,7 +53,7 @@ class _Flight:
     """A copy in flight: uploaded, then committed after its predecessor."""
 
     def __init__(
-        self, segment: RemoteLogSegmentMetadata, before: "_Flight | None", slot: UploadSlot
+        self, segment: RemoteLogSegmentMetadata, before: _Flight | None, slot: UploadSlot
     ) -> None:
         self.segment = segment
         self.before = before

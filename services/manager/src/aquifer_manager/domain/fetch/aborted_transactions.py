@@ -78,7 +78,7 @@ class AbortedTransactions:
             if not current.txn_index_empty:
                 try:
                     data = await self._indexes.index(current, IndexType.TRANSACTION)
-                except (RemoteResourceNotFoundError, CorruptDataError):
+                except RemoteResourceNotFoundError, CorruptDataError:
                     known = None if current is segment else await self._open_before(search, current)
                     # No size keeps a read below an undecided transaction: after a compaction gap, the first batch may be part of it.
                     if known is None or known.undecided:

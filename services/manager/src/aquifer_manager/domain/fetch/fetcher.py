@@ -96,7 +96,7 @@ class FetchService:
 
     async def fetch(
         self, request: FetchRequest, timeout_s: float
-    ) -> AsyncGenerator[FetchPlan | Piece, None]:
+    ) -> AsyncGenerator[FetchPlan | Piece]:
         """Yields the plan, then the record batches as they arrive from storage, up to where the lineage leaves the segment.
 
         A gap at a segment's end is skipped, and the plan names the next segment. A plan without a
@@ -145,7 +145,7 @@ class FetchService:
         self._telemetry.count("fetch.requests", 1, topic)
         try:
             yield
-        except (OffsetOutOfRangeError, QuotaExceededError):
+        except OffsetOutOfRangeError, QuotaExceededError:
             raise
         except Exception:
             self._telemetry.count("fetch.errors", 1, topic)
@@ -153,7 +153,7 @@ class FetchService:
 
     async def _read(
         self, reading: FetchProgress, deadline_s: float
-    ) -> AsyncGenerator[FetchPlan | Piece, None]:
+    ) -> AsyncGenerator[FetchPlan | Piece]:
         """Reads, resuming after the delivered bytes if storage or metadata fails."""
         failures = 0
         fresh = False
@@ -176,7 +176,7 @@ class FetchService:
 
     async def _attempt(
         self, reading: FetchProgress, *, fresh: bool
-    ) -> AsyncGenerator[FetchPlan | Piece, None]:
+    ) -> AsyncGenerator[FetchPlan | Piece]:
         request = reading.request
         reader = PlanReader(
             storage=self._storage, lineage=request.lineage, min_one_batch=request.min_one_batch

@@ -19,7 +19,7 @@ class FetchProgress:
 
     async def rest(
         self, plan: FetchPlan, first: Piece | None, pieces: AsyncIterator[Piece]
-    ) -> AsyncGenerator[FetchPlan | Piece, None]:
+    ) -> AsyncGenerator[FetchPlan | Piece]:
         """The undelivered remainder of a restarted read; the plan comes with the first bytes."""
         if first is None:
             return
@@ -37,7 +37,7 @@ class FetchProgress:
             yield rest
 
 
-async def _after(first: Piece, pieces: AsyncIterator[Piece]) -> AsyncGenerator[Piece, None]:
+async def _after(first: Piece, pieces: AsyncIterator[Piece]) -> AsyncGenerator[Piece]:
     yield first
     async for piece in pieces:
         yield piece

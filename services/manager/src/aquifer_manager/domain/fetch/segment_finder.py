@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun, trimmed_run
 from aquifer_core.ids import TopicIdPartition
@@ -27,8 +27,6 @@ from aquifer_manager.domain.remote_index.ports import CoveredSegment, RemoteInde
 
 _METADATA_WAIT_S: Final = 2.0
 _ASK_AGAIN_S: Final = 1.0
-
-T = TypeVar("T")
 
 
 class _NotIndexedError(Exception):
@@ -145,7 +143,7 @@ class SegmentFinder:
 
         return await self._answer(tip, lambda: self._with_transactions(tip, lineage, offset), look)
 
-    async def hint(self, tip: TopicIdPartition, ask: Callable[[], Awaitable[T]]) -> T | None:
+    async def hint[T](self, tip: TopicIdPartition, ask: Callable[[], Awaitable[T]]) -> T | None:
         """Makes a best-effort metadata lookup. Returns None if metadata does not respond and an index can serve the read."""
 
         def look(index: RemoteIndex) -> None:
@@ -170,7 +168,7 @@ class SegmentFinder:
                 return segment
         return None
 
-    async def _answer(
+    async def _answer[T](
         self,
         tip: TopicIdPartition,
         ask: Callable[[], Awaitable[T]],
@@ -201,7 +199,7 @@ class SegmentFinder:
         # Metadata was only slow, and there is no other source.
         return await ask()
 
-    async def _look(self, tip: TopicIdPartition, look: Callable[[RemoteIndex], T]) -> T:
+    async def _look[T](self, tip: TopicIdPartition, look: Callable[[RemoteIndex], T]) -> T:
         answers = await self._indexes.read(tip, lambda index: [look(index)])
         if not answers:
             raise _NotIndexedError

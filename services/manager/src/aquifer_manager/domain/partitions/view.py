@@ -25,7 +25,7 @@ class CopyLag:
     size_bytes: int = 0
     age_ms: int = 0
 
-    def __add__(self, other: "CopyLag") -> "CopyLag":
+    def __add__(self, other: CopyLag) -> CopyLag:
         return CopyLag(
             segments=self.segments + other.segments,
             size_bytes=self.size_bytes + other.size_bytes,
@@ -54,7 +54,7 @@ class PartitionView:
     deleted_segments: int
     config: TopicConfig
 
-    def timeless(self) -> "PartitionView":
+    def timeless(self) -> PartitionView:
         """The view without its time-dependent fields."""
         tasks = tuple(
             replace(

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.ids import TopicIdPartition
@@ -14,8 +14,6 @@ from aquifer_core.remote_log.lineage import first_difference
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.remote_index.ports import RemoteIndex, RemoteIndexStore
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,7 +76,7 @@ class IndexedPartition:
         """Whether the index is open and idle."""
         return self._index is not None and not self._lock.locked()
 
-    async def use(self, work: Callable[[RemoteIndex], T]) -> T:
+    async def use[T](self, work: Callable[[RemoteIndex], T]) -> T:
         """Works on the index in a thread, sequentially.
 
         Raises:
@@ -132,7 +130,7 @@ def _clean(index: RemoteIndex, log_start_offset: int) -> int:
     return index.end_offset
 
 
-async def _in_thread(work: Callable[[], T]) -> T:
+async def _in_thread[T](work: Callable[[], T]) -> T:
     """Runs in a thread and waits for it even if cancelled, so that file operations never overlap.
 
     On cancellation, a failure of the work is attached as the cause so that it is not lost.

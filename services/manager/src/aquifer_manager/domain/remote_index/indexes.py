@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 from math import ceil, inf
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 from aquifer_core.capabilities.partition_summary import PartitionSummaries
@@ -51,8 +51,6 @@ _READ_FOR_S: Final = 600.0
 _SWEPT_AT_ONCE: Final = 100
 _MAX_SWEEPS: Final = 360
 """An index that nobody reads is compared at least once in this many intervals."""
-
-T = TypeVar("T")
 
 
 class RemoteIndexes:
@@ -183,7 +181,9 @@ class RemoteIndexes:
         """Whether an index may be available to `read`."""
         return tip in self._partitions
 
-    async def read(self, tip: TopicIdPartition, question: Callable[[RemoteIndex], T]) -> T | None:
+    async def read[T](
+        self, tip: TopicIdPartition, question: Callable[[RemoteIndex], T]
+    ) -> T | None:
         """Query a partition's index, even one from an earlier process; None if it is unreadable."""
         partition = self._partition(tip)
         self._watch(partition)

@@ -50,7 +50,7 @@ class Inputs:
 
     async def batches(
         self, stretches: Sequence[Stretch], from_offset: int
-    ) -> AsyncGenerator[list[RecordBatch], None]:
+    ) -> AsyncGenerator[list[RecordBatch]]:
         """Verified batches that reach an offset, each once and in order, a few MB at a time."""
         for offsets, segment in (piece for stretch in stretches for piece in stretch.pieces()):
             rest, size_bytes = b"", segment.segment_size_bytes

@@ -39,7 +39,7 @@ async def seen_in_store(
     """The segment as its manifest has it; None unless all its objects exist with their sizes."""
     try:
         return (await storage.describe_segment(segment)).metadata
-    except (RemoteResourceNotFoundError, CorruptDataError):
+    except RemoteResourceNotFoundError, CorruptDataError:
         return None
 
 

@@ -323,7 +323,7 @@ class TaskLane:
                         self._ended(entry, 0.0)
                         return
                 outcome = await self._runner(entry.key)
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             raise
         except BaseException as error:
             if errors.is_really_cancelled(error):

@@ -227,7 +227,7 @@ class ScrubTask:
                 self._storage.fetch_records(segment, segment.start_offset, 1)
             ) as pieces:
                 await anext(pieces, None)
-        except (RemoteResourceNotFoundError, CorruptDataError):
+        except RemoteResourceNotFoundError, CorruptDataError:
             return finding
         note = "some of its records can still be consumed; copy them before you accept the loss"
         return replace(finding, detail="; ".join(filter(None, (finding.detail, note))))

@@ -19,7 +19,6 @@ A transition with nothing to do returns an equal partition.
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from aquifer_core.cluster_metadata.topology import (
     NO_LEADER,
@@ -37,8 +36,6 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.upgrade.level import ClusterLevel
-
-_T = TypeVar("_T")
 
 
 def created(number: int, replicas: tuple[int, ...], live: Collection[int]) -> PartitionInfo:
@@ -460,5 +457,5 @@ def _without(broker_ids: Iterable[int], excluded: Collection[int]) -> tuple[int,
     return tuple(broker_id for broker_id in broker_ids if broker_id not in excluded)
 
 
-def _except(by_broker: Mapping[int, _T], excluded: Collection[int]) -> dict[int, _T]:
+def _except[T](by_broker: Mapping[int, T], excluded: Collection[int]) -> dict[int, T]:
     return {key: value for key, value in by_broker.items() if key not in excluded}

@@ -1,7 +1,7 @@
 """Fits responses into one gRPC message, so that a committed change is never reported as failed."""
 
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.bounds.stored import size_of
@@ -16,19 +16,10 @@ _TOPIC_NAME_BYTES: Final = 249
 _ERROR_BYTES: Final = (300, 80, 30)
 """The lengths to which error texts are cut, in turn. The last fits any request within the limits on topics and partitions."""
 
-_Configs = TypeVar("_Configs", pb.AlterConfigsResponse, pb.DescribeConfigsResponse)
-_Results = TypeVar(
-    "_Results",
-    bound=pb.CreateTopicsResponse
-    | pb.DeleteTopicsResponse
-    | pb.CreatePartitionsResponse
-    | pb.AlterPartitionsResponse
-    | pb.ElectLeadersResponse
-    | pb.ReassignPartitionsResponse,
-)
 
-
-def fit_configs(response: _Configs, configs: Mapping[str, str]) -> _Configs:
+def fit_configs[Configs: (pb.AlterConfigsResponse, pb.DescribeConfigsResponse)](
+    response: Configs, configs: Mapping[str, str]
+) -> Configs:
     """Adds the configs to a response; only the smallest if all do not fit."""
     response.configs.update(configs)
     if response.ByteSize() <= MESSAGE_BYTES:
@@ -44,7 +35,14 @@ def fit_configs(response: _Configs, configs: Mapping[str, str]) -> _Configs:
     return response
 
 
-def fit_results(response: _Results) -> _Results:
+def fit_results[
+    Results: pb.CreateTopicsResponse
+    | pb.DeleteTopicsResponse
+    | pb.CreatePartitionsResponse
+    | pb.AlterPartitionsResponse
+    | pb.ElectLeadersResponse
+    | pb.ReassignPartitionsResponse
+](response: Results) -> Results:
     """Shortens error texts and then omits the new states, as far as needed. Every outcome stays."""
     for step, error_bytes in enumerate(_ERROR_BYTES):
         if response.ByteSize() <= MESSAGE_BYTES:

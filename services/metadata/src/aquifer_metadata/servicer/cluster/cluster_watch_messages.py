@@ -5,7 +5,7 @@ import weakref
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from dataclasses import asdict, dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
@@ -19,21 +19,18 @@ from aquifer_metadata.servicer.cluster.cluster_change_parts import (
     partial_topic_to_pb,
 )
 
-_K = TypeVar("_K")
-_V = TypeVar("_V")
-
 _LOADING_S: Final = 7.0
 """Longer than the interval of heartbeats, and half of the silence after which a broker restarts its watch."""
 
 
-class _ByIdentity(Generic[_K, _V]):
+class _ByIdentity[K, V]:
     """Computes a value once for each object, and keeps it for as long as the object exists."""
 
-    def __init__(self, compute: Callable[[_K], _V]) -> None:
+    def __init__(self, compute: Callable[[K], V]) -> None:
         self._compute = compute
-        self._values: dict[int, tuple[weakref.ref[_K], _V]] = {}
+        self._values: dict[int, tuple[weakref.ref[K], V]] = {}
 
-    def of(self, owner: _K) -> _V:
+    def of(self, owner: K) -> V:
         key, values = id(owner), self._values
         if key not in values:
             values[key] = weakref.ref(owner, lambda _: values.pop(key)), self._compute(owner)
@@ -62,7 +59,7 @@ class ClusterWatchMessages:
 
     async def stream(
         self, request: pb.WatchClusterMetadataRequest
-    ) -> AsyncGenerator[pb.WatchClusterMetadataResponse, None]:
+    ) -> AsyncGenerator[pb.WatchClusterMetadataResponse]:
         """The responses to a request, without end. Each is the caller's own, and may be changed."""
         accepts_partial = request.accepts_parts and request.accepts_partial
         changes = self._watch.changes(request.from_version, accepts_partial=accepts_partial)

@@ -12,7 +12,7 @@ from opentelemetry.metrics import CallbackOptions, Observation
 
 from aquifer_metadata.servicer.links.findings import link_findings
 
-_GAUGES: Final["weakref.WeakSet[LinkGauges]"] = weakref.WeakSet()
+_GAUGES: Final[weakref.WeakSet[LinkGauges]] = weakref.WeakSet()
 
 
 class LinkGauges:

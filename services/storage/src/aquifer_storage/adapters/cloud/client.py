@@ -106,7 +106,7 @@ class CloudClient(ABC):
     def close(self) -> None: ...
 
     @abstractmethod
-    def _download(self, key: str, byte_range: str | None) -> "Response":
+    def _download(self, key: str, byte_range: str | None) -> Response:
         """Send a GET, and return the response of any status with its body unread.
 
         The libraries' own downloads cannot be paused, and would hold a whole range in memory.
@@ -172,7 +172,7 @@ class CloudClient(ABC):
         return None if date is None else int(parsedate_to_datetime(date).timestamp() * 1000) + 500
 
 
-def _answer(response: "Response") -> AnswerError:
+def _answer(response: Response) -> AnswerError:
     with response:
         code = response.headers.get("x-ms-error-code", "")
         return AnswerError(response.status_code, code, response.text)

@@ -247,7 +247,7 @@ def _file_credentials(path: Path) -> Any:
         return ServiceAccountCredentials.from_service_account_info(info, scopes=_SCOPES)
     except OSError as error:
         problem = f"cannot be read: {error.strerror}"
-    except (GoogleAuthError, ValueError, KeyError, TypeError, AttributeError):
+    except GoogleAuthError, ValueError, KeyError, TypeError, AttributeError:
         problem = (
             "is neither a service account's key nor a configuration of workload identity federation"
         )

@@ -1,7 +1,7 @@
 """Objects in a bucket of Google Cloud Storage or a container of Azure Blob Storage."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.errors import InvalidConfigurationError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -21,8 +21,6 @@ from aquifer_storage.domain.ports import (
 )
 
 PAGE_OBJECTS: Final = 1000
-
-_T = TypeVar("_T")
 
 
 def cloud_client(options: GcsOptions | AzureOptions) -> CloudClient:
@@ -78,7 +76,7 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
                 "get_object", key, lambda client: client.get_with_version(key)
             )
             return await self._write(key, data, version) if current == found else Written.NOT
-        except (PreconditionFailedByStoreError, RemoteResourceNotFoundError):
+        except PreconditionFailedByStoreError, RemoteResourceNotFoundError:
             return Written.NOT
 
     async def start_upload(self, key: str, part_size_bytes: int) -> ObjectUpload:
@@ -145,8 +143,8 @@ class CloudObjectStore(HttpObjectStore[CloudClient]):
             "list_objects", prefix, lambda client: client.list_page(prefix, token, size)
         )
 
-    async def _run(self, operation: str, key: str, call: Callable[[CloudClient], _T]) -> _T:
-        def attempt() -> _T:
+    async def _run[T](self, operation: str, key: str, call: Callable[[CloudClient], T]) -> T:
+        def attempt() -> T:
             try:
                 return call(self._client)
             except Exception as error:

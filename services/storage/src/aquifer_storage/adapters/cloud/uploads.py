@@ -7,7 +7,7 @@ abort it. Google's parts are objects in that folder. Azure's are uncommitted blo
 import hashlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 from uuid import uuid4
 
 import structlog
@@ -22,7 +22,6 @@ from aquifer_storage.domain.ports import ObjectStore
 
 logger = structlog.get_logger(__name__)
 
-_T = TypeVar("_T")
 
 _MARKER: Final = "open"
 """Holds the key of the object."""
@@ -31,9 +30,9 @@ _MARKER: Final = "open"
 class CloudRequests(ObjectStore, Protocol):
     """A store that also passes requests to its client."""
 
-    async def request(
-        self, operation: str, key: str, call: Callable[[CloudClient], _T], sent_bytes: int = 0
-    ) -> _T:
+    async def request[T](
+        self, operation: str, key: str, call: Callable[[CloudClient], T], sent_bytes: int = 0
+    ) -> T:
         """Make a request, with retries until the timeout."""
 
 
@@ -83,7 +82,7 @@ class CloudUpload:
             )
         except PreconditionFailedByStoreError:
             return False
-        except (UploadGoneError, RemoteResourceNotFoundError):
+        except UploadGoneError, RemoteResourceNotFoundError:
             if await self._store.size_bytes(self._key) is None:
                 raise self._gone() from None
             return False

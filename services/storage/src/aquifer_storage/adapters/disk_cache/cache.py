@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from sqlite3 import DatabaseError as IndexDamage
 from sqlite3 import Error as IndexFailure
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 from aquifer_core.ids import KafkaUuid
@@ -20,7 +20,6 @@ from aquifer_storage.domain.read.chunk_cache import ChunkKey
 
 logger = structlog.get_logger(__name__)
 
-_T = TypeVar("_T")
 
 _READ_THREADS: Final = 4
 _MAX_WAITING_PUTS: Final = 16
@@ -88,7 +87,7 @@ class DiskCache:
         self._writer.shutdown(wait=False)
         self._readers.shutdown(wait=False)
 
-    async def _run(self, pool: ThreadPoolExecutor, call: Callable[[], _T]) -> _T | None:
+    async def _run[T](self, pool: ThreadPoolExecutor, call: Callable[[], T]) -> T | None:
         """Run a call in a thread; None if the disk times out. A started call keeps running."""
         running = asyncio.get_running_loop().run_in_executor(pool, call)
         done, _ = await asyncio.wait([running], timeout=self._timeout_s)

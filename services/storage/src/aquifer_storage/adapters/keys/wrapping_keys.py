@@ -82,7 +82,7 @@ class AesWrappingKey(WrappingKey):
     def unwrap(self, wrapped: bytes) -> bytes | None:
         try:
             return aes_key_unwrap(self._key, wrapped)
-        except (InvalidUnwrap, ValueError):
+        except InvalidUnwrap, ValueError:
             return None
 
 

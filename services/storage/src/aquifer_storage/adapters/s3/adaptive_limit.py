@@ -24,7 +24,7 @@ _LOWEST: Final = 1 / 16
 _SPACING_S: Final = 0.1
 _RETRY_AFTER_MS: Final = 1_000
 
-_LIMITS: Final["weakref.WeakSet[AdaptiveLimit]"] = weakref.WeakSet()
+_LIMITS: Final[weakref.WeakSet[AdaptiveLimit]] = weakref.WeakSet()
 
 
 def _observe(_options: CallbackOptions) -> Iterable[Observation]:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from itertools import islice
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import urllib3
 from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
@@ -41,8 +41,6 @@ from aquifer_storage.domain.ports import LifecycleRule, Surcharges
 
 PAGE_OBJECTS: Final = 1000
 _NEVER_MS: Final = 1 << 62
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,7 +182,7 @@ class S3Client(CheckedWrites):
             return False
         return True
 
-    def _look_up(self, stored_key: str, request: Callable[[str], _T]) -> _T:
+    def _look_up[T](self, stored_key: str, request: Callable[[str], T]) -> T:
         """Make a GET or HEAD request for a name in the bucket.
 
         Where a policy allows listing only our prefix, older Ceph RGW answers 403 for a missing key.

@@ -4,14 +4,12 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer_core.errors import RemoteStorageUnavailableError
 from opentelemetry import trace
 
 from aquifer_storage.domain.store_speed import Samples
-
-_T = TypeVar("_T")
 
 MIN_DELAY_S: Final = 0.05
 _MAX_TOKENS: Final = 10.0
@@ -51,11 +49,11 @@ class Hedger:
         self._tokens = tokens
         self._losers: set[asyncio.Task[object]] = set()
 
-    async def run(
+    async def run[T](
         self,
-        request: Callable[[ResponseTimer], Coroutine[None, None, _T]],
-        discard: Callable[[_T], None] = lambda _: None,
-    ) -> _T:
+        request: Callable[[ResponseTimer], Coroutine[None, None, T]],
+        discard: Callable[[T], None] = lambda _: None,
+    ) -> T:
         """Run an idempotent request once or twice; `discard` releases an unused result."""
         self._tokens = min(self._tokens + self._ratio, _MAX_TOKENS)
         timer = ResponseTimer()
@@ -86,9 +84,9 @@ class Hedger:
         """Wait for cancelled requests to release their connections."""
         await asyncio.gather(*self._losers, return_exceptions=True)
 
-    async def _timed(
-        self, request: Callable[[ResponseTimer], Coroutine[None, None, _T]], timer: ResponseTimer
-    ) -> _T:
+    async def _timed[T](
+        self, request: Callable[[ResponseTimer], Coroutine[None, None, T]], timer: ResponseTimer
+    ) -> T:
         result = await request(timer)
         if timer.latency_s is not None:
             self._latency_s.add(timer.latency_s)
@@ -98,7 +96,7 @@ class Hedger:
         quantile = self._latency_s.quantile
         return max(MIN_DELAY_S, 2 * quantile(0.5), quantile(0.95))
 
-    async def _is_late(self, task: asyncio.Task[_T], timer: ResponseTimer) -> bool:
+    async def _is_late[T](self, task: asyncio.Task[T], timer: ResponseTimer) -> bool:
         delay_s = self._delay_s()
         while not task.done() and timer.latency_s is None:
             left_s = delay_s - timer.waited_s
@@ -107,7 +105,7 @@ class Hedger:
             await asyncio.wait([task], timeout=left_s)
         return False
 
-    def _drop(self, discard: Callable[[_T], None], task: asyncio.Task[_T]) -> None:
+    def _drop[T](self, discard: Callable[[T], None], task: asyncio.Task[T]) -> None:
         self._losers.discard(task)
         if not task.cancelled() and task.exception() is None:
             discard(task.result())

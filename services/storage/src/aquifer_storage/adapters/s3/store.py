@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 from aquifer_core.concurrency.task_owner import TaskOwner
@@ -34,7 +34,6 @@ from aquifer_storage.domain.ports import (
 
 logger = structlog.get_logger(__name__)
 
-_T = TypeVar("_T")
 _DIRECT_BYTES: Final = 256 << 10
 """A larger body takes too long to digest on the event loop."""
 
@@ -140,7 +139,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
             # Ceph RGW and DigitalOcean Spaces match only an ETag without its quotes. That is never
             # the first attempt, because another store may ignore a malformed condition.
             return await self._put(key, data, etag.strip('"'))
-        except (PreconditionFailedByStoreError, RemoteResourceNotFoundError):
+        except PreconditionFailedByStoreError, RemoteResourceNotFoundError:
             return Written.NOT
         except UnsupportedByStoreError as error:
             logger.warning("object_store_has_no_conditional_writes", error=error.message)
@@ -174,7 +173,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
     async def is_stamped(self, key: str) -> bool | None:
         return await self._head(key, lambda client: client.is_stamped(key))
 
-    async def _head(self, key: str, call: Callable[[S3Client], _T]) -> _T | None:
+    async def _head[T](self, key: str, call: Callable[[S3Client], T]) -> T | None:
         """Make a HEAD request; None if the object does not exist.
 
         A 404 to HEAD has no body and may come from a proxy. Deletions depend on the result, so a GET confirms it.
@@ -259,7 +258,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
     def _credentials(self) -> object:
         return self._client.credentials()
 
-    async def _run(self, operation: str, key: str, call: Callable[[S3Client], _T]) -> _T:
+    async def _run[T](self, operation: str, key: str, call: Callable[[S3Client], T]) -> T:
         try:
             return await self._threads.run(call, self._client)
         except Exception as error:

@@ -113,5 +113,5 @@ def _configuration(
         return ElementTree.fromstring(bucket.send("GET", None, query={name: "", **query}).data)
     except S3Error as error:
         return ElementTree.Element(name) if error.response.status in absent else None
-    except (MinioException, ElementTree.ParseError):
+    except MinioException, ElementTree.ParseError:
         return None

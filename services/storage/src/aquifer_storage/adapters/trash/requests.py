@@ -42,7 +42,7 @@ class Attempt:
         self.request = request
         self._saving = asyncio.Lock()
 
-    async def run(self, work: Callable[["Attempt"], Awaitable[None]]) -> None:
+    async def run(self, work: Callable[[Attempt], Awaitable[None]]) -> None:
         """Does the work while the lease lasts. A refusal ends the request, and any other error leaves it to a later attempt."""
         await self.save()
         is_over = asyncio.Event()

@@ -221,7 +221,7 @@ class _Restoring:
             await self._work.purge.erase(entry async for entry in listing() if is_replaced(entry))
 
     async def _collect(
-        self, pages: AsyncGenerator[list[StoredSegment | str], None]
+        self, pages: AsyncGenerator[list[StoredSegment | str]]
     ) -> dict[int, list[segment_pb2.StoredSegment]]:
         found = defaultdict(list)
         async with aclosing(pages):

@@ -51,7 +51,7 @@ class LimitedObjectStore:
 
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Read adjacent ranges under one permit; releasing it in between could deadlock with requests that wait for the connection."""
         async with (
             self._gate.request(),

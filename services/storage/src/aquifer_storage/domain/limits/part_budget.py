@@ -4,7 +4,7 @@ import asyncio
 import mmap
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.runtime.limits import LOW_PRIORITY, WeightedSemaphore
@@ -12,7 +12,7 @@ from aquifer_core.runtime.limits import LOW_PRIORITY, WeightedSemaphore
 _SPARE_S: Final = 5.0
 _HUGE_PAGE_BYTES: Final = 2 << 20
 
-_Memory: TypeAlias = bytearray | mmap.mmap
+type _Memory = bytearray | mmap.mmap
 
 
 class PartBuffer:

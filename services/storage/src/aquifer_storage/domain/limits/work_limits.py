@@ -43,7 +43,7 @@ class WorkLimits:
     def __init__(self) -> None:
         self._gates = {work: WorkGate() for work in Work}
 
-    def of(self, work: Work) -> "WorkGate":
+    def of(self, work: Work) -> WorkGate:
         """Return the gate of a kind of work."""
         return self._gates[work]
 

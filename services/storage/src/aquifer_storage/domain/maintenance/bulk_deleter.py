@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 from aquifer_core.concurrency.task_owner import TaskOwner
@@ -19,7 +19,6 @@ from aquifer_storage.domain.ports import BulkStore, ObjectStore
 
 logger = structlog.get_logger(__name__)
 
-_T = TypeVar("_T")
 
 _PATIENCE_S: Final = 5.0
 _BULK_PATIENCE: Final = 3
@@ -90,9 +89,9 @@ class BulkDeleter:
             return error
         return None
 
-    async def _request(
-        self, send: Callable[[], Coroutine[None, None, _T]], patience_s: float
-    ) -> _T:
+    async def _request[T](
+        self, send: Callable[[], Coroutine[None, None, T]], patience_s: float
+    ) -> T:
         """Makes one request. A cancelled request keeps its slot until its thread ends, but is not waited for."""
         async with self._gate.request():
             await self._slots.acquire()

@@ -3,7 +3,6 @@
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from aquifer_storage.domain.manifest.store import ManifestStore
 
@@ -17,11 +16,11 @@ class KeyReference:
     object_key: str
 
 
-KeySource: TypeAlias = Callable[[], AsyncGenerator[KeyReference, None]]
+type KeySource = Callable[[], AsyncGenerator[KeyReference]]
 """Lists the references of one kind of data. It must raise if it may have missed one."""
 
 
-async def segment_references(manifests: ManifestStore) -> AsyncGenerator[KeyReference, None]:
+async def segment_references(manifests: ManifestStore) -> AsyncGenerator[KeyReference]:
     """The references of all segments in the store."""
     async with aclosing(manifests.list("")) as listing:
         async for stored in listing:

@@ -80,7 +80,7 @@ class Remains:
                 manifest = decode_manifest(await self._objects.get(found.manifest), found.manifest)
             except RemoteResourceNotFoundError:
                 manifest = None
-            except (CorruptSegmentError, PreconditionError):
+            except CorruptSegmentError, PreconditionError:
                 has_others = True
                 continue
             if manifest is None:

@@ -113,7 +113,7 @@ class SegmentVerifier:
 
     async def _verify_log(
         self, segment: ReadableSegment, manifest: Manifest
-    ) -> AsyncGenerator[tuple[int, tuple[VerifyFinding, ...]], None]:
+    ) -> AsyncGenerator[tuple[int, tuple[VerifyFinding, ...]]]:
         """Read the log in requests of several chunks; yield bytes read and findings."""
         key = self._keys.of(segment.metadata).log
         found_bytes = await self._objects.size_bytes(key)
@@ -146,7 +146,7 @@ class SegmentVerifier:
             yield 0, (_finding(LOG_PART, "the log does not match its SHA-256"),)
 
     def _check(
-        self, segment: ReadableSegment, number: int, data: bytes, digest: "hashlib._Hash"
+        self, segment: ReadableSegment, number: int, data: bytes, digest: hashlib._Hash
     ) -> VerifyFinding | None:
         """Check a chunk and its record batches; runs in a worker thread."""
         try:

@@ -134,7 +134,7 @@ class StoreCheck:
         self._is_self_hosted = is_self_hosted
         self._prefix = key_prefix + FOLDER
 
-    async def run(self, names: Collection[str] = ()) -> AsyncGenerator[CheckResult, None]:
+    async def run(self, names: Collection[str] = ()) -> AsyncGenerator[CheckResult]:
         """Runs the named checks, or all. A failing store is a result, not an error. Safe to run concurrently with anything."""
         run = f"{self._prefix}{self._clock.now_ms()}-{uuid4().hex}/"
         checks = [check for check in self._checks if not names or check.name in names]

@@ -55,7 +55,7 @@ class StorePlaces:
                 accepted=tuple(map(str, document["accepted"])),
                 lacking=tuple(map(str, document["lacking"])),
             )
-        except (RemoteResourceNotFoundError, ValueError, KeyError, TypeError, RecursionError):
+        except RemoteResourceNotFoundError, ValueError, KeyError, TypeError, RecursionError:
             return Places()
 
     async def write(self, places: Places) -> None:

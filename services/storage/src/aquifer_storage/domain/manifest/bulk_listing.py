@@ -24,7 +24,7 @@ class BulkListing:
         self._open_store = open_store
         self._is_busy = False
 
-    async def list(self, prefix: str) -> AsyncGenerator[StoredManifest, None]:
+    async def list(self, prefix: str) -> AsyncGenerator[StoredManifest]:
         """Yields what `ManifestStore.list` does, with the same errors."""
         if self._is_busy:
             async with aclosing(self._manifests.list(prefix)) as listing:

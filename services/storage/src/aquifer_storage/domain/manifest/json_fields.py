@@ -6,11 +6,10 @@ import json
 import re
 from collections.abc import Mapping
 from enum import Enum
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from aquifer_core.errors import CorruptSegmentError
 
-_Member = TypeVar("_Member", bound=Enum)
 _SHA256: Final = re.compile(r"[0-9a-f]{64}")
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 _MAX_INT32: Final = (1 << 31) - 1
@@ -49,7 +48,7 @@ class JsonFields:
     def names(self) -> list[str]:
         return list(self._fields)
 
-    def fields(self, name: str) -> "JsonFields":
+    def fields(self, name: str) -> JsonFields:
         """The fields of an object."""
         value = self._field(name)
         if not isinstance(value, dict):
@@ -108,7 +107,7 @@ class JsonFields:
         except (binascii.Error, ValueError) as error:
             raise self._refused(name, "bytes in Base64") from error
 
-    def member(self, name: str, kind: type[_Member]) -> _Member:
+    def member[Member: Enum](self, name: str, kind: type[Member]) -> Member:
         """The name of a member of an enum."""
         try:
             return kind[self.text(name)]

@@ -115,7 +115,7 @@ class Manifest:
     def _chunks(self, table: bytes) -> bytes | None:
         try:
             return encode_chunks(self.metadata, RemoteLogIndex.parse(table))
-        except (CorruptDataError, struct.error):  # no copy writes this; readers get an error
+        except CorruptDataError, struct.error:  # no copy writes this; readers get an error
             return None
 
     def stored_segment(self, keys: SegmentKeys, manifest_bytes: int) -> StoredSegment:

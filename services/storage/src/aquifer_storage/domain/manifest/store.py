@@ -214,7 +214,7 @@ class ManifestStore:
 
     async def list(
         self, prefix: str, reader: Self | None = None, at_once: int = _READS_AT_ONCE
-    ) -> AsyncGenerator[StoredManifest, None]:
+    ) -> AsyncGenerator[StoredManifest]:
         """Yield every manifest whose key begins with a prefix, in the order of keys. `reader` reads them in place of this store.
 
         Raises:
@@ -233,7 +233,7 @@ class ManifestStore:
                 f"{len(damaged)} manifests are damaged, the first: {damaged[0].message}"
             )
 
-    async def restored(self) -> AsyncGenerator[StoredManifest, None]:
+    async def restored(self) -> AsyncGenerator[StoredManifest]:
         """Yields the manifests of restored segments. It lists the whole store, but reads only manifests that have no data beside them."""
         lone = (
             (key, sizes)

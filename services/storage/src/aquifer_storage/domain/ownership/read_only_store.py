@@ -47,9 +47,7 @@ class ReadOnlyObjectStore:
     async def get(self, key: str, position: int = 0, length_bytes: int | None = None) -> bytes:
         return await self._objects.get(key, position, length_bytes)
 
-    def read(
-        self, key: str, position: int, lengths_bytes: Sequence[int]
-    ) -> AsyncGenerator[bytes, None]:
+    def read(self, key: str, position: int, lengths_bytes: Sequence[int]) -> AsyncGenerator[bytes]:
         return self._objects.read(key, position, lengths_bytes)
 
     async def size_bytes(self, key: str) -> int | None:

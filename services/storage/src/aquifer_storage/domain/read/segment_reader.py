@@ -59,7 +59,7 @@ class SegmentReader:
         end_position: int | None,
         *,
         may_continue: bool = False,
-    ) -> AsyncGenerator[memoryview, None]:
+    ) -> AsyncGenerator[memoryview]:
         """Yield the log's bytes of a range of positions, chunk by chunk."""
         check_position_range(start_position, end_position)
         segment = await self._tables.get(metadata)
@@ -96,7 +96,7 @@ class SegmentReader:
         *,
         min_one_batch: bool,
         next_segment: RemoteLogSegmentMetadata | None = None,
-    ) -> AsyncGenerator[tuple[int, memoryview], None]:
+    ) -> AsyncGenerator[tuple[int, memoryview]]:
         """Yield whole record batches from the one that holds an offset, or the next, with their positions in the log."""
         if max_bytes <= 0:
             raise InvalidRequestError(f"max_bytes is {max_bytes}; it must be positive")

@@ -36,7 +36,7 @@ class StoredChunks:
 
     async def read(
         self, segment: ReadableSegment, numbers: Sequence[int]
-    ) -> AsyncGenerator[tuple[int, bytes | CorruptSegmentError], None]:
+    ) -> AsyncGenerator[tuple[int, bytes | CorruptSegmentError]]:
         """Yield each chunk's original bytes, or its error, as it arrives.
 
         Adjacent chunks that are not on disk are read with one request. When the store's response
@@ -93,7 +93,7 @@ class StoredChunks:
 
     async def _from_store(
         self, segment: ReadableSegment, numbers: Sequence[int]
-    ) -> AsyncGenerator[tuple[int, bytes | CorruptSegmentError], None]:
+    ) -> AsyncGenerator[tuple[int, bytes | CorruptSegmentError]]:
         data_ids = [segment.table.entries[number].data_id for number in numbers]
         lengths = [data_id.stored_length_bytes for data_id in data_ids]
         key = self._keys.of(segment.metadata).log

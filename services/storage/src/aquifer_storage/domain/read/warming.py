@@ -34,7 +34,7 @@ class SegmentWarmer:
 
     async def warm(
         self, metadata: RemoteLogSegmentMetadata, start_position: int, end_position: int | None
-    ) -> AsyncGenerator[WarmProgress, None]:
+    ) -> AsyncGenerator[WarmProgress]:
         """Load chunks from the start of a range until the caches are full, yielding progress.
 
         Raises:

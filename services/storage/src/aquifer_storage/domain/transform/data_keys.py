@@ -1,7 +1,6 @@
 """Data keys of segments: new ones for copies, unwrapped ones for reads."""
 
 import secrets
-from typing import TypeVar
 
 from aquifer_core.concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import ErrorReason, PreconditionError
@@ -21,10 +20,8 @@ from aquifer_storage.domain.transform.envelope import (
 )
 from aquifer_storage.domain.transform.zstd_codec import NO_CODEC
 
-_Ring = TypeVar("_Ring", bound=KeyWrapper)
 
-
-def require_ring(ring: _Ring | None, key: WrappedKey, what: str) -> _Ring:
+def require_ring[Ring: KeyWrapper](ring: Ring | None, key: WrappedKey, what: str) -> Ring:
     """Return the ring that is needed to read `what`, or raise `PreconditionError` if there is none."""
     if ring is None:
         raise key_unavailable(

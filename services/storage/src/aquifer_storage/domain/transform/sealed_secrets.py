@@ -47,7 +47,7 @@ async def unseal(ring: KeyWrapper | None, sealed: bytes, purpose: str) -> bytes:
         key = WrappedKey(key_id=key_id, algorithm=algorithm, data=bytes.fromhex(wrapped))
         data_key = await require_ring(ring, key, "the login").unwrap(key)
         return AESGCM(data_key).decrypt(_NONCE, bytes.fromhex(encrypted), _context(purpose))
-    except (ValueError, TypeError, InvalidTag):
+    except ValueError, TypeError, InvalidTag:
         raise InvalidRequestError(
             "the stored login is damaged, or was given for other brokers"
         ) from None

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable
 from enum import Enum, auto
-from typing import TypeAlias
 
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 from aquifer_core.cluster_metadata.trash import Disposal
@@ -17,7 +16,7 @@ from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 
-AskDisposal: TypeAlias = Callable[[RemoteLogSegmentId], Awaitable[Disposal]]
+type AskDisposal = Callable[[RemoteLogSegmentId], Awaitable[Disposal]]
 
 
 class Intake(Enum):

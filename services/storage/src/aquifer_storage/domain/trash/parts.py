@@ -69,7 +69,7 @@ class _CutLog:
 
 async def copy_parts(
     storage: RemoteStorage, wanted: Restoration, parts: Sequence[Part]
-) -> AsyncGenerator[list[StoredSegment | str], None]:
+) -> AsyncGenerator[list[StoredSegment | str]]:
     """Yields each copy, or the reason why there is none. It skips what other segments of the target have, and segments that are gone."""
     folder = f"{wanted.target_topic}-{wanted.target_topic_id}/"
     async with closing(storage.list_stored_segments(folder)) as listing:

@@ -163,7 +163,7 @@ class TrashPurge:
                 return False  # The deletion was interrupted, or the manifest was put back.
         except RemoteResourceNotFoundError:
             return None
-        except (CorruptSegmentError, PreconditionError):
+        except CorruptSegmentError, PreconditionError:
             return False
         if (target := restored_as(data)) is None:
             return True

@@ -90,7 +90,7 @@ class TrashRestore:
         self._deleter = deleter
         self._slots = asyncio.Semaphore(_AT_ONCE)
 
-    async def restore(self, wanted: Restoration) -> AsyncGenerator[list[StoredSegment | str], None]:
+    async def restore(self, wanted: Restoration) -> AsyncGenerator[list[StoredSegment | str]]:
         """Yields pages with the target's segments, and a sentence for each one that cannot be restored."""
         page: list[StoredSegment | str] = []
         seen: set[RemoteLogSegmentId] = set()

@@ -142,7 +142,7 @@ class WalFiles:
                 stored = await self._reading.get(
                     self._keys.of(address), wanted.start, wanted.stop - wanted.start
                 )
-        except (RemoteResourceNotFoundError, PositionOutOfRangeError):
+        except RemoteResourceNotFoundError, PositionOutOfRangeError:
             return None
         if len(stored) <= _INLINE_BYTES:
             return outline.read(position, size, stored)
@@ -194,7 +194,7 @@ class WalFiles:
             self._outlines.pop(address, None)
         return {by_key[key]: error for key, error in failed.items()}
 
-    async def key_references(self) -> AsyncGenerator[KeyReference, None]:
+    async def key_references(self) -> AsyncGenerator[KeyReference]:
         """The `KeySource` of WAL files."""
         async for address, key in self._encrypted():
             yield KeyReference(key_id=key.key_id, kind="wal", object_key=self._keys.of(address))

@@ -88,9 +88,7 @@ class LogPipeline:
         self._log.stored_bytes = upload.stored_bytes
         return self._log
 
-    async def _encoded(
-        self, source: LogSource, upload: LogUpload
-    ) -> AsyncGenerator[_EncodedChunk, None]:
+    async def _encoded(self, source: LogSource, upload: LogUpload) -> AsyncGenerator[_EncodedChunk]:
         """Yield encoded chunks; one is encoded ahead if the budget allows it."""
         running: asyncio.Task[_EncodedChunk] | None = None
         number = 0
@@ -119,7 +117,7 @@ class LogPipeline:
             self._ahead_bytes = self._chunk_size_bytes
         return bool(self._ahead_bytes)
 
-    async def _chunks(self, source: LogSource, upload: LogUpload) -> AsyncGenerator[Chunk, None]:
+    async def _chunks(self, source: LogSource, upload: LogUpload) -> AsyncGenerator[Chunk]:
         chunker = Chunker(self._metadata, self._chunk_size_bytes)
         announced = self._metadata.segment_size_bytes
         received = 0

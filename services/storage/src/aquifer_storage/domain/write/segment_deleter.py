@@ -66,6 +66,6 @@ async def has_our_manifest(objects: ObjectStore, keys: SegmentKeys) -> bool:
     try:
         data = await objects.get(keys.manifest)
         decode_manifest(data, keys.manifest)
-    except (RemoteResourceNotFoundError, CorruptSegmentError):
+    except RemoteResourceNotFoundError, CorruptSegmentError:
         return False
     return data != encode_abandoned(SWEEP_REASON)

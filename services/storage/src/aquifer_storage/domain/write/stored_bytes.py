@@ -13,7 +13,7 @@ _COMPARED_BYTES: Final = 1 << 20
 class _Readable(Protocol):
     def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
-    ) -> AsyncGenerator[bytes, None]: ...
+    ) -> AsyncGenerator[bytes]: ...
 
 
 async def is_stored(objects: _Readable, key: str, data: Buffer) -> bool:

@@ -9,7 +9,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.services import topic_key
-from aquifer_broker.protocol.dispatch import Answer, Body, Call
+from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import Sparse
 
 NextHandler = Callable[[Call], Awaitable[Any]]
@@ -26,7 +26,7 @@ def unrestricted(call: Call, access: Access, handler: NextHandler) -> Awaitable[
     return handler(call)
 
 
-def with_body(call: Call[Body], **fields: Any) -> Call[Body]:
+def with_body[Body](call: Call[Body], **fields: Any) -> Call[Body]:
     """The call with some fields of its body replaced."""
     return replace(call, request=replace(call.request, body=replace(call.request.body, **fields)))
 

@@ -1,7 +1,7 @@
 """Applies the election rules to stored partitions, one transaction per batch."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -36,8 +36,6 @@ from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain.partitions import homes, leadership, placement
 from aquifer_metadata.domain.partitions.routing import Routing
 from aquifer_metadata.domain.trash import HiddenPartition
-
-_Request = TypeVar("_Request", bound=IsrChange | ReplicaReport | TopicPartition)
 
 
 class Transition(Protocol):
@@ -252,10 +250,10 @@ class SqlPartitionStore:
         return outcome
 
 
-async def _apply_each(
+async def _apply_each[Request: IsrChange | ReplicaReport | TopicPartition](
     changes: ClusterTransaction,
-    requests: Iterable[tuple[_Request, rows.StoredPartition | None]],
-    rule: Callable[[_Request, rows.StoredPartition], PartitionInfo],
+    requests: Iterable[tuple[Request, rows.StoredPartition | None]],
+    rule: Callable[[Request, rows.StoredPartition], PartitionInfo],
 ) -> list[PartitionResult]:
     changed: dict[rows.PartitionKey, PartitionInfo] = {}
     results, requests = [], list(requests)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mappi
 from dataclasses import asdict, replace
 from itertools import islice
 from sys import intern
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.gaps import Gap
@@ -62,7 +62,6 @@ from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 
 PartitionKey = tuple[uuid.UUID, int]
 
-_T = TypeVar("_T")
 
 _ROWS_PER_STEP = 2_000
 _ELECTION_CONFIGS = (
@@ -457,7 +456,7 @@ def _as_json(partitions: Iterable[tuple[uuid.UUID, topology.PartitionInfo]]) -> 
     return json.dumps([partition_values(*partition) for partition in partitions], default=str)
 
 
-def _in_steps(items: Iterable[_T]) -> Iterator[list[_T]]:
+def _in_steps[T](items: Iterable[T]) -> Iterator[list[T]]:
     rest = iter(items)
     while step := list(islice(rest, _ROWS_PER_STEP)):
         yield step

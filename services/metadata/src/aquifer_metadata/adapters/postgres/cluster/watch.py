@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
@@ -24,8 +24,6 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.tables import broker_config, cluster
 from aquifer_metadata.domain.trash import TrashPolicy
-
-T = TypeVar("T")
 
 _MAX_WATCHERS_PER_READ: Final = 10_000
 _KEPT_DELTAS: Final = 64
@@ -55,7 +53,7 @@ class _Reads:
         self._database = database
         self._running: asyncio.Task[Any] | None = None
 
-    async def run(self, read: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def run[T](self, read: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Calls must not overlap."""
         if self._running is not None:
             await asyncio.wait([self._running])
@@ -107,7 +105,7 @@ class SqlClusterWatch:
 
     async def changes(
         self, from_version: int, *, accepts_partial: bool = False
-    ) -> AsyncGenerator[ClusterUpdate, None]:
+    ) -> AsyncGenerator[ClusterUpdate]:
         version = from_version
         last_sent_s = self._clock.monotonic_s()
         with self._signal.subscribe(CLUSTER) as subscription:

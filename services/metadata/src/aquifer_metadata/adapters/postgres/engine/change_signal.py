@@ -79,7 +79,7 @@ class ChangeSignal:
         self._unsent.add(key)
         self._sender.wake()
 
-    def subscribe(self, key: str) -> "Subscription":
+    def subscribe(self, key: str) -> Subscription:
         """Context manager that subscribes to changes of a key."""
         return Subscription(self._waiting, key)
 

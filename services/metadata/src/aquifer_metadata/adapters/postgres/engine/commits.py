@@ -9,7 +9,7 @@ import os
 import socket
 from collections.abc import Awaitable, Mapping
 from contextlib import AsyncExitStack, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import psycopg
 import structlog
@@ -21,7 +21,6 @@ from aquifer_metadata.adapters.postgres.engine.primary import connect_to_primary
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T")
 
 _ASK_S: Final = 5.0
 _WAITING_FOR_STANDBY: Final = """
@@ -41,7 +40,7 @@ class Commits:
         self._timeout_s = timeout_s
         self._abandoned = TaskOwner()
 
-    async def run(
+    async def run[T](
         self, commit: Awaitable[T], connection: AsyncConnection, release: AsyncExitStack
     ) -> T:
         """Awaits a commit. If the caller is cancelled, takes over `release`, which returns the connection to the pool."""

@@ -13,7 +13,7 @@ from contextlib import (
 )
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import structlog
 from aquifer_core.concurrency.task_owner import TaskOwner
@@ -48,8 +48,7 @@ from aquifer_metadata.adapters.postgres.engine.session import (
 
 logger = structlog.get_logger(__name__)
 
-T = TypeVar("T")
-Work = Callable[[AsyncConnection], Awaitable[T]]
+type Work[T] = Callable[[AsyncConnection], Awaitable[T]]
 _Values = Mapping[str, Any]
 
 _CONFLICT = frozenset({"40001", "40P01"})
@@ -238,19 +237,19 @@ class Database(AbstractAsyncContextManager["Database"]):
         """Runs one statement as `write` does, and returns the number of rows that it changed."""
         return (await self.write(lambda connection: connection.execute(statement, values))).rowcount
 
-    async def read(self, work: Work[T]) -> T:
+    async def read[T](self, work: Work[T]) -> T:
         """Runs queries, each on its own snapshot, without the cost of a transaction."""
         return await self._repeat(work)
 
-    async def snapshot(self, work: Work[T]) -> T:
+    async def snapshot[T](self, work: Work[T]) -> T:
         """Runs queries that all see the same committed state."""
         return await self._repeat(work, transaction=_SNAPSHOT)
 
-    async def write(self, work: Work[T]) -> T:
+    async def write[T](self, work: Work[T]) -> T:
         """Runs a transaction; `work` may be run again from its beginning and must only touch the connection."""
         return await self._repeat(work, transaction=_WRITE)
 
-    async def write_contended(self, work: Work[T]) -> T:
+    async def write_contended[T](self, work: Work[T]) -> T:
         """Runs a transaction that locks a much-used row. Callers queue without a connection, so a burst cannot exhaust the pool."""
         async with AsyncExitStack() as slot:
             try:
@@ -262,11 +261,11 @@ class Database(AbstractAsyncContextManager["Database"]):
                 raise self._unavailable("too many changes are waiting for the database") from error
             return await self.write(work)
 
-    async def write_once(self, work: Work[T]) -> T:
+    async def write_once[T](self, work: Work[T]) -> T:
         """Runs one autocommit write. It is not retried if the response is lost."""
         return await self._repeat(work, commits=True)
 
-    def detach(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def detach[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts work that may outlive its caller, who awaits it through `asyncio.shield`.
 
         Under overload, work that ended with each caller's deadline would be repeated for ever. It
@@ -292,7 +291,7 @@ class Database(AbstractAsyncContextManager["Database"]):
         except TimeoutError as error:
             raise self._unavailable("the database is too slow") from error
 
-    async def _repeat(
+    async def _repeat[T](
         self, work: Work[T], *, transaction: Mapping[str, Any] | None = None, commits: bool = False
     ) -> T:
         attempt = 0
@@ -314,7 +313,7 @@ class Database(AbstractAsyncContextManager["Database"]):
                 self._seen.answered_s = time.monotonic()
                 return result
 
-    async def _attempt(
+    async def _attempt[T](
         self, work: Work[T], *, transaction: Mapping[str, Any] | None, commits: bool
     ) -> T:
         committing = False

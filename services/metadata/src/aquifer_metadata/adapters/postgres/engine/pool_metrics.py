@@ -41,18 +41,18 @@ class PoolMetrics:
                 **metric.arguments, callbacks=[self._observer(values)]
             )
 
-    def record_of(self, engine: Engine) -> "PoolRecord":
+    def record_of(self, engine: Engine) -> PoolRecord:
         """Measures an engine's pool until the record is closed or dropped."""
         record = PoolRecord(self, engine)
         self._pools.add(record)
         return record
 
-    def forget(self, record: "PoolRecord") -> None:
+    def forget(self, record: PoolRecord) -> None:
         """Stops reporting a pool."""
         self._pools.discard(record)
 
     def _observer(
-        self, values: Callable[["PoolRecord"], dict[_Labels, int]]
+        self, values: Callable[[PoolRecord], dict[_Labels, int]]
     ) -> Callable[[CallbackOptions], Iterable[Observation]]:
         def observe(_options: CallbackOptions) -> Iterable[Observation]:
             # Pools with the same name are summed.

@@ -20,7 +20,7 @@ async def connect_to_primary(**parameters: Any) -> psycopg.AsyncConnection[Any]:
         (attempt.get("host"), attempt.get("hostaddr"), attempt.get("port")): attempt
         for attempt in await conninfo_attempts_async(parameters)
     }
-    defaults = {"target_session_attrs": "read-write"} if len(attempts) > 1 else {}
+    defaults: dict[str, Any] = {"target_session_attrs": "read-write"} if len(attempts) > 1 else {}
     failures = []
     for address in _FAILED.ordered(attempts):
         try:

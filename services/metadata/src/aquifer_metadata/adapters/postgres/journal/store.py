@@ -5,7 +5,7 @@ import json
 import uuid
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
@@ -51,8 +51,6 @@ from aquifer_metadata.adapters.postgres.tables import (
 )
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KEEPS_WAL_FILES
 from aquifer_metadata.domain.rollback import RollbackDetector
-
-T = TypeVar("T", Chunk, StoredLog)
 
 _CHECKPOINTS: Final = 0x4A524E4C
 _STATEMENT_BYTES: Final = 8 << 20
@@ -311,7 +309,7 @@ class SqlJournalStore:
                 reason=ErrorReason.DATABASE_OUTDATED,
             )
 
-    async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
+    async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round]:
         while rows := await self._database.rows(_ROUNDS, {"shard": shard, "after": after}):
             for row in rows:
                 for journal_round in decode_rounds(row.data):
@@ -446,7 +444,7 @@ def _shard(row: Sequence[Any]) -> ShardInfo:
     )
 
 
-def _in_statements(
+def _in_statements[T: (Chunk, StoredLog)](
     items: Sequence[T], max_rows: int = _ROWS_PER_STATEMENT
 ) -> Iterator[Sequence[T]]:
     """Splits rows by the size of their last field, so that each part is stored within the statement timeout."""

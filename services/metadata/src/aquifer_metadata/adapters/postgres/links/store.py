@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from copy import deepcopy
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.bounds.services import LINK_TOPICS, LINKS
@@ -44,8 +44,6 @@ from aquifer_metadata.adapters.postgres.links.guards import check_may_delete, ch
 from aquifer_metadata.adapters.postgres.links.topics import TopicFollowing
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import link, link_run
-
-T = TypeVar("T")
 
 _NAMED_ACLS: Final = 1_000
 """All of a link's ACLs might not fit a response."""
@@ -405,7 +403,7 @@ class SqlLinkStore:
     def _origin(self) -> dict[str, object]:
         return {"trace_id": self._trace_id(), "now_ms": self._clock.now_ms()}
 
-    async def _change(self, work: Callable[[ClusterTransaction], Awaitable[T]]) -> T:
+    async def _change[T](self, work: Callable[[ClusterTransaction], Awaitable[T]]) -> T:
         async def locked(connection: AsyncConnection) -> T:
             changes = await change_log.begin(connection)
             await check_not_recovering(connection)
@@ -415,7 +413,7 @@ class SqlLinkStore:
         self._signal.changed(CLUSTER)
         return result
 
-    async def _change_as(
+    async def _change_as[T](
         self,
         run: pb.LinkRun,
         work: Callable[[ClusterTransaction, pb.StoredLink], Awaitable[T]],

@@ -106,11 +106,11 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
         for row in await connection.execute(select(recovery_report))
     ]
     remote = [
-        RemotePartition(**(row._asdict() | {"topic_id": from_uuid(row.topic_id)}))
+        RemotePartition(**dict(row._asdict(), topic_id=from_uuid(row.topic_id)))
         for row in await connection.execute(_REMOTE_PARTITIONS)
     ]
     journal = [
-        JournalLog(**(row._asdict() | {"topic_id": from_uuid(row.topic_id)}))
+        JournalLog(**dict(row._asdict(), topic_id=from_uuid(row.topic_id)))
         for row in await connection.execute(_JOURNAL_LOGS)
     ]
     restored = await load_topics(connection)

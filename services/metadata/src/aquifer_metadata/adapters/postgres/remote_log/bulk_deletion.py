@@ -184,7 +184,7 @@ async def record_step(
             lifecycle.check_update(update, segment.state)
             if partition["delete_state"] is None:
                 lifecycle.refuse_late_deletion(update, segment.state)
-    except (InvalidStateTransitionError, PreconditionError):
+    except InvalidStateTransitionError, PreconditionError:
         return False
     if due:
         await apply_deletion_step(connection, due, step, origin, partition["version"])

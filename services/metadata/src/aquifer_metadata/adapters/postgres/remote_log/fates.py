@@ -7,7 +7,7 @@ about, so the stored kept start does not pass the confirmed one.
 import json
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from aquifer_core.cluster_metadata.trash import REBUILT
 from aquifer_core.ids import TopicIdPartition
@@ -27,7 +27,7 @@ from aquifer_metadata.domain.audit import DeclaredStart
 from aquifer_metadata.domain.kept_start import KeptStart, Step
 from aquifer_metadata.domain.trash import TrashPolicy
 
-Key: TypeAlias = tuple[uuid.UUID, int]
+type Key = tuple[uuid.UUID, int]
 
 _CONFIRMATION_MS: Final = 300_000
 """A declared start that is not confirmed within this time may have failed."""

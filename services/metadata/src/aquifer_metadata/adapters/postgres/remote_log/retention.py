@@ -63,7 +63,7 @@ class _Survey:
     covered_until: int = _NO_OFFSET
     remote_bytes: int = 0
     ended: bool = False
-    chosen: "_Candidates"
+    chosen: _Candidates
 
     def add_page(self, rows: _Rows, size: int) -> None:
         """Consumes a page of at least `size` segments unless it is the last."""
@@ -94,7 +94,7 @@ class _Expiry:
     freed_bytes: int = 0
     moved_to: int = _NO_OFFSET
     ended: bool = False
-    chosen: "_Candidates"
+    chosen: _Candidates
 
     def add_page(self, rows: _Rows, size: int) -> None:
         """Consumes a page of at least `size` segments unless it is the last."""

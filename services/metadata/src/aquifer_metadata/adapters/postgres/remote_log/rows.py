@@ -4,7 +4,7 @@ import json
 import uuid
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata, SegmentRewrite
@@ -24,7 +24,7 @@ SEGMENT_COLUMNS = f"s.topic_id, s.partition, {METADATA_COLUMNS}"
 """Includes the partition, for queries across partitions."""
 
 
-Columns: TypeAlias = Mapping[str, Any] | RowMapping
+type Columns = Mapping[str, Any] | RowMapping
 """A row by column names."""
 
 

@@ -160,7 +160,7 @@ async def partitions_of(
         made = await factory.of_new(connection, new)
     if is_true(kept.configs, REMOTE_STORAGE_ENABLE):
         made = await known_topics.attached(connection, new, made)
-    return tuple(map(partial(_returned, has_replicas=has_replicas), made, kept.saved))
+    return tuple(map(partial(_returned, has_replicas=has_replicas), made, kept.saved, strict=True))
 
 
 def _returned(new: PartitionInfo, saved: Mapping[str, Any], *, has_replicas: bool) -> PartitionInfo:

@@ -173,7 +173,7 @@ class SqlTrashStore:
         }
         if len(rows := await self._database.rows(_SEGMENTS, values)) < len(segment_ids):
             raise change_log.not_initialized()
-        return list(map(self._disposal, partitions, rows))
+        return list(map(self._disposal, partitions, rows, strict=True))
 
     async def deleted_topics(
         self, name: str, *, with_sizes: bool

@@ -140,7 +140,9 @@ class SqlWalCatalog:
         ):
             for row in page:
                 ids = map(from_uuid, row.topic_ids or ())
-                pins = map(TopicIdPartition, ids, row.topics or (), row.partitions or ())
+                pins = map(
+                    TopicIdPartition, ids, row.topics or (), row.partitions or (), strict=True
+                )
                 yield WalFile(
                     id=WalFileId.parse(row.name),
                     size_bytes=row.size_bytes,

@@ -6,7 +6,7 @@ Moving them for each of 30 brokers that start together would rewrite every parti
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from aquifer_core.cluster_metadata.topology import MISSED_BROKER, MISSED_COORDINATOR, BrokerInfo
 from aquifer_core.errors import UnavailableError
@@ -19,8 +19,6 @@ from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-
-T = TypeVar("T")
 
 _MAX_GROUP: Final = 64
 
@@ -47,7 +45,7 @@ class MembershipChanges:
             self._commit, most_together=_MAX_GROUP, is_of_one=_may_be_of_one
         )
 
-    async def run(
+    async def run[T](
         self,
         name: str,
         work: Callable[[ClusterTransaction], Awaitable[T]],

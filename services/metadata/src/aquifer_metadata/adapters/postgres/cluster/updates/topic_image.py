@@ -58,7 +58,7 @@ class _Stamp(NamedTuple):
     numbers: Sequence[int]
     writers: Sequence[int]
 
-    def changed_since(self, before: "_Stamp") -> Sequence[int]:
+    def changed_since(self, before: _Stamp) -> Sequence[int]:
         """The partitions to load again."""
         if self.numbers != before.numbers:
             return self.numbers

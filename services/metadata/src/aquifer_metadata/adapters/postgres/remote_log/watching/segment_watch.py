@@ -28,7 +28,7 @@ class SqlSegmentWatches:
         self.partitions = 0
 
     @asynccontextmanager
-    async def open(self) -> AsyncIterator["_Watch"]:
+    async def open(self) -> AsyncIterator[_Watch]:
         await self.poll.run()
         watch = _Watch(self)
         try:
@@ -46,7 +46,7 @@ class _Partition:
         has_caught_up: The caller has been told so.
     """
 
-    watch: "_Watch"
+    watch: _Watch
     id: int
     tip: TopicIdPartition
     topic_id: uuid.UUID

@@ -107,7 +107,7 @@ class RemoteLogWatch:
 
     async def _events(
         self, tip: TopicIdPartition, version: int, woken: asyncio.Event
-    ) -> AsyncGenerator[PartitionChange, None]:
+    ) -> AsyncGenerator[PartitionChange]:
         """Yields the history after a version, then new changes."""
         while True:
             rows = await self._rows(_EVENTS, tip, after=version, page_size=self._page_size)
