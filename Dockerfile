@@ -2,7 +2,7 @@
 # After a change, run deploy/docker/split_dockerfile.py.
 # Every program runs under an init, because Linux drops a signal to process 1 until that has a handler.
 
-FROM python:3.11.17-slim-trixie AS build
+FROM python:3.14.8-slim-trixie AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR /src
 COPY constraints.txt ./
@@ -13,7 +13,7 @@ COPY protos/pyproject.toml protos/
 COPY libs/core/pyproject.toml libs/core/
 COPY libs/rpc/pyproject.toml libs/rpc/
 
-FROM python:3.11.17-slim-trixie AS runtime
+FROM python:3.14.8-slim-trixie AS runtime
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
 COPY deploy/docker/aquifer-ready /usr/local/bin/
 RUN chmod 755 /usr/local/bin/aquifer-ready

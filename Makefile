@@ -1,12 +1,12 @@
 # `make` prints this help. Everything runs in .venv, which is created on first use.
 .DEFAULT_GOAL := help
 SHELL := bash
-# Every pin in constraints.txt has a wheel for these.
+# The first is that of .python-version: every pin has a wheel for it. For 3.15, pip compiles lz4, which only tests use.
 PYTHON_VERSIONS := 3.14 3.15
 version_of = $(shell $(1) -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2> /dev/null)
 is_supported = $(filter $(PYTHON_VERSIONS),$(call version_of,$(1)))
 PYTHON ?= $(firstword $(foreach each,$(PYTHON_VERSIONS:%=python%),$(if $(call is_supported,$(each)),$(each))) python3)
-WRONG_PYTHON = Aquifer needs Python $(firstword $(PYTHON_VERSIONS)) to $(lastword $(PYTHON_VERSIONS)), but $(PYTHON) \
+WRONG_PYTHON = Aquifer needs Python $(firstword $(PYTHON_VERSIONS)) or $(lastword $(PYTHON_VERSIONS)), but $(PYTHON) \
 	$(or $(patsubst %,is %,$(call version_of,$(PYTHON))),does not run); name one with PYTHON=/path/to/python
 BIN := .venv/bin
 # Tests start hundreds of processes; without cached bytecode each one compiles the source again.
@@ -62,10 +62,10 @@ clean: ## Remove build output and caches
 	rm -rf build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	find . -name __pycache__ -not -path './.venv/*' -prune -exec rm -rf {} +
 
-java: ## Build the plugin for Apache Kafka (needs a JDK 17 and Maven)
+java: ## Build the plugin for Apache Kafka (needs JDK 25 and Maven 3.10)
 	@if command -v mvn > /dev/null && command -v javac > /dev/null; then mvn -q -B -f clients/kafka-plugin/pom.xml package -DskipTests; \
-	else echo 'The plugin for Apache Kafka is left out: it needs a JDK 17 and Maven (mvn)'; fi
-dist: setup ## Build the wheel, the plugin and, with helm, the chart into dist/, with checksums (needs a JDK 17 and Maven)
+	else echo 'The plugin for Apache Kafka is left out: it needs JDK 25 and Maven 3.10 (mvn)'; fi
+dist: setup ## Build the wheel, the plugin and, with helm, the chart into dist/, with checksums (needs JDK 25 and Maven 3.10)
 	@rm -rf dist
 	@PATH="$(CURDIR)/build/tools/bin:$$PATH" $(BIN)/python deploy/dist.py dist
 release: setup ## The same with the chart and the images (also needs helm and docker)
@@ -86,7 +86,7 @@ lint: setup ## ruff and buf
 types: setup ## mypy (strict) on the source
 	$(BIN)/mypy $(TYPED)
 imports: setup ## Check the import layers
-	$(BIN)/lint-imports --config .importlinter
+	$(BIN)/lint-imports .importlinter
 protos: setup ## Generate Python from the .proto files
 	$(RUN) $(BIN)/python protos/generate.py
 protos-check: setup ## Fail when the generated Python is out of date
@@ -134,7 +134,7 @@ bench: setup ## Run the benchmarks; print a table and write build/bench.json
 RUN_WITH_STORES := PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/build/tools/bin:$(CURDIR)/build/emulators/bin"
 demo: setup ## Tier a Kafka log and read it back (INPUT=FILE for your own lines, STORE=minio|azurite|fake-gcs)
 	$(RUN_WITH_STORES) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
-demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (needs Java 17 and Maven)
+demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (needs JDK 25 and Maven 3.10)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
 demo-diskless: setup ## Compare tiered, leader-based and coordinated topics in three zones, and replace every broker (INPUT=FILE)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")

@@ -2,7 +2,7 @@
 # STRIMZI_IMAGE must match your operator's release and Kafka version; see docs/install/kubernetes.md.
 ARG STRIMZI_IMAGE
 
-FROM maven:3.9.11-eclipse-temurin-17 AS plugin
+FROM maven:3.10.3-eclipse-temurin-25 AS plugin
 COPY protos /src/protos
 COPY clients/kafka-plugin /src/clients/kafka-plugin
 RUN mvn -B -q -f /src/clients/kafka-plugin/pom.xml package -DskipTests

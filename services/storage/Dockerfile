@@ -1,5 +1,5 @@
 # Generated from the root Dockerfile by deploy/docker/split_dockerfile.py. Do not edit.
-FROM python:3.11.17-slim-trixie AS build
+FROM python:3.14.8-slim-trixie AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR /src
 COPY constraints.txt ./
@@ -15,7 +15,7 @@ COPY protos protos
 COPY libs libs
 COPY services/storage services/storage
 RUN sh deploy/docker/install.sh members
-FROM python:3.11.17-slim-trixie AS runtime
+FROM python:3.14.8-slim-trixie AS runtime
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
 COPY deploy/docker/aquifer-ready /usr/local/bin/
 RUN chmod 755 /usr/local/bin/aquifer-ready

@@ -6,7 +6,6 @@ connections that stop there. AQUIFER_BENCH_SCALE below 1 shrinks the run for a s
 
 import asyncio
 import os
-import ssl
 import statistics
 import tempfile
 from contextlib import AsyncExitStack
@@ -17,6 +16,7 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_metadata.app import running_server
 from aquifer_metadata.settings import DatabaseSettings, MetadataSettings
 from aquifer_rpc.settings import GrpcServerSettings
+from aquifer_rpc.tls.contexts import new_context
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
@@ -82,5 +82,5 @@ async def _start_broker(stack, folder, keys):
     file = write_properties(folder / "server.properties", **properties)
     broker = await stack.enter_async_context(running(file))
     port = int((await broker.address()).rpartition(":")[2])
-    tls = ssl.create_default_context(cadata=authority.certificate.decode())
+    tls = new_context(ca_pem=authority.certificate.decode())
     return lambda: KafkaWire(port, tls=tls), psutil.Process(broker.process.pid)

@@ -23,6 +23,8 @@ import os
 import subprocess
 from contextlib import suppress
 
+from aquifer_core.concurrency.shielding import shielded
+
 
 class Driver:
     """It can be started again after a stop, with new clients of the same names."""
@@ -55,7 +57,7 @@ class Driver:
         if self.exit_code is None:
             with suppress(ProcessLookupError):
                 self._process.kill()
-        await asyncio.shield(self._listening)
+        await shielded(self._listening)
         self._process.stdin.close()
         await self._process.wait()
 

@@ -46,29 +46,29 @@ def make(folder, pythons, *arguments):
 @pytest.mark.parametrize(
     ("pythons", "arguments", "found"),
     [
-        ({"bin/python3": "3.15"}, (), "python3 is 3.15"),
+        ({"bin/python3": "3.16"}, (), "python3 is 3.16"),
         ({"bin/python3": "3.9"}, (), "python3 is 3.9"),
-        ({"bin/python3.11": "3.11", "bin/old": "3.10"}, ("PYTHON=old",), "old is 3.10"),
+        ({"bin/python3.14": "3.14", "bin/old": "3.13"}, ("PYTHON=old",), "old is 3.13"),
         ({}, (), "python3 does not run"),
         ({}, ("PYTHON=/no/python",), "/no/python does not run"),
     ],
 )
 def test_another_python_is_refused_in_one_line(tmp_path, pythons, arguments, found):
     [line] = make(tmp_path, pythons, *arguments).splitlines()
-    assert re.search(f"Python 3.11 to 3.14.*{found}.*PYTHON=", line)
+    assert re.search(f"Python 3.14 or 3.15.*{found}.*PYTHON=", line)
     assert not (tmp_path / ".venv").exists()
 
 
 @pytest.mark.parametrize(
     ("pythons", "command"),
     [
-        *(({"bin/python3": f"3.{minor}"}, "python3 -m venv .venv") for minor in range(11, 15)),
-        ({"bin/python3": "3.15", "bin/python3.13": "3.13"}, "python3.13 -m venv .venv"),
-        ({"bin/python3": "3.12", "bin/python3.11": "3.11"}, "python3.11 -m venv .venv"),
+        *(({"bin/python3": f"3.{minor}"}, "python3 -m venv .venv") for minor in (14, 15)),
+        ({"bin/python3": "3.11", "bin/python3.15": "3.15"}, "python3.15 -m venv .venv"),
+        ({"bin/python3": "3.15", "bin/python3.14": "3.14"}, "python3.14 -m venv .venv"),
         # pyenv has a shim for each installed version, which fails unless that one is selected.
-        ({"bin/python3": "3.12", "bin/python3.11": "fails"}, "python3 -m venv .venv"),
-        ({"bin/python3": "3.12", ".venv/bin/python": "3.12"}, "python3 -m venv .venv"),
-        ({"bin/python3": "3.12", ".venv/bin/python": "3.15"}, "python3 -m venv --clear .venv"),
+        ({"bin/python3": "3.15", "bin/python3.14": "fails"}, "python3 -m venv .venv"),
+        ({"bin/python3": "3.14", ".venv/bin/python": "3.14"}, "python3 -m venv .venv"),
+        ({"bin/python3": "3.14", ".venv/bin/python": "3.11"}, "python3 -m venv --clear .venv"),
     ],
 )
 def test_a_supported_python_is_found_and_replaces_the_environment_of_another(

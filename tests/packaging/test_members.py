@@ -66,7 +66,7 @@ def test_every_member_is_installed_together_with_the_others() -> None:
 def test_packages_have_consistent_metadata(name: str) -> None:
     path = ROOT / members()[name].folder / "pyproject.toml"
     project = tomllib.loads(path.read_text())
-    assert project["project"]["requires-python"] == ">=3.11"
+    assert project["project"]["requires-python"] == ">=3.14"
     assert project["project"]["license"] == "Apache-2.0"
     assert project["build-system"]["build-backend"] == "hatchling.build"
 

@@ -9,6 +9,7 @@ import pytest
 from aquifer_broker.protocol.listener.tls import ListenerTls
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.tls.contexts import new_context
 from fixtures.clients.bearer_login import is_served
 from fixtures.clients.key_stores import PASSWORD, key_store, trust_store
 from fixtures.kafka_wire import KafkaWire
@@ -38,7 +39,7 @@ def stores(keystore, truststore, password=PASSWORD):
 
 def client_of(issuer, folder, trusted=OURS):
     own = TlsFolder(folder / "client").write(trusted, pair=issuer.issue("client"))
-    context = ssl.create_default_context(cafile=own.ca_file)
+    context = new_context(ca_path=own.ca_file)
     context.load_cert_chain(own.certificate_file, own.key_file)
     return context
 

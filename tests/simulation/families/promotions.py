@@ -5,6 +5,8 @@ from contextlib import suppress
 from functools import partial
 from unittest import mock
 
+from aquifer_core.concurrency.shielding import shielded
+
 from simulation.operations import links
 from simulation.operations.registry import EVENTS, side_event, side_operation
 from simulation.plan import Plan
@@ -50,7 +52,7 @@ async def _fail(site, *, failure, call):
         mock.patch.object(site.cluster.processes["manager"], "calling", calling),
         suppress(TimeoutError),
     ):
-        await asyncio.wait_for(asyncio.shield(answered), _PATIENCE_S)
+        await asyncio.wait_for(shielded(answered), _PATIENCE_S)
     assert answered.done(), f"no promotion has called {call}"
     if failure == "lose_database":
         await EVENTS[failure](site)

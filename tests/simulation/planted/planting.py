@@ -73,7 +73,8 @@ class Bug:
 def _functions(code):
     """Yields the code of the functions and methods in the code of a module."""
     for each in filter(inspect.iscode, code.co_consts):
-        if not each.co_flags & inspect.CO_NEWLOCALS:  # The body of a class.
+        is_class = not each.co_flags & inspect.CO_NEWLOCALS
+        if is_class or each.co_name.startswith("<generic parameters"):
             yield from _functions(each)
-        elif each.co_name.isidentifier():
+        elif each.co_name.isidentifier() and each.co_name != "__annotate__":
             yield each

@@ -6,6 +6,7 @@ import re
 import shlex
 
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.concurrency.shielding import shielded
 
 from simulation.checks import RECOVERY_S
 from simulation.machine.world import world
@@ -45,7 +46,7 @@ class Operator:
         """Looks once, and returns the errors. Callers that come together share a visit."""
         if self._visit is None or self._visit.done():
             self._visit = asyncio.create_task(self._attend())
-        return await asyncio.shield(self._visit)
+        return await shielded(self._visit)
 
     async def finds(self, code, topic_name):
         """Whether `status` fails with a certain finding about a topic."""

@@ -10,6 +10,7 @@ from typing import Final
 import structlog
 from aquifer_admin.credentials.kept_text import kept_text
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.process.paths import is_dir
 
 logger = structlog.get_logger(__name__)
 
@@ -86,7 +87,7 @@ def _recorded(data_dir: Path) -> Backends | None:
         return Backends(store=Store(values["store"]), database=Database(values["database"]))
     except FileNotFoundError:
         # Stored by 0.1.0: a folder without this record, which has the embedded backends.
-        used = (data_dir / "s3").is_dir() and (data_dir / "postgres").is_dir()
+        used = is_dir(data_dir / "s3") and is_dir(data_dir / "postgres")
         return Backends() if used else None
     except (ValueError, KeyError, TypeError) as error:
         raise InvalidConfigurationError(

@@ -12,6 +12,7 @@ from aquifer_broker.config.properties import load_properties
 from aquifer_core.config.text import NotUtf8Error, decode_edited_text
 from aquifer_core.config.topic import is_true
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.process.paths import exists
 
 from aquifer_standalone.ports import LOOPBACK
 from aquifer_standalone.stack import stable_port
@@ -138,9 +139,9 @@ def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
     if coordinators := _numbered(logs, "coordinator", "log"):
         derived["coordinators"] = max(coordinators)
     # Stored by 0.2.0: a folder without the file, whose lack of a console or a coordinator was no choice.
-    if recorded and (logs / "metadata.log").exists():
-        derived["console"] = (logs / "console.log").exists()
-        if brokers and not (logs / "coordinator.log").exists():
+    if recorded and exists(logs / "metadata.log"):
+        derived["console"] = exists(logs / "console.log")
+        if brokers and not exists(logs / "coordinator.log"):
             derived["coordinators"] = 0
     plain = [n for n in sorted(brokers) if _STATELESS not in layout.broker_overrides.get(n, {})]
     if plain:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Self
 
 import structlog
+from aquifer_rpc.process.paths import exists
 
 from aquifer_standalone.life import ProcessFailedError, ProcessRun
 from aquifer_standalone.spec import ProcessSpec
@@ -194,7 +195,7 @@ class ChildProcess:
         return f"{self.spec.name} is not ready{why}\n{self.log_file}:\n{self._log_tail()}"
 
     def _log_tail(self) -> str:
-        if not self.log_file.exists():
+        if not exists(self.log_file):
             return "(no log)"
         with self.log_file.open("rb") as log:
             log.seek(max(0, self.log_file.stat().st_size - _LOG_TAIL_BYTES))

@@ -18,6 +18,7 @@ from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.channel import connect
+from aquifer_rpc.process.paths import exists
 from aquifer_rpc.tls.contexts import new_context
 
 from aquifer_standalone.backends import Backends, Database, Store
@@ -357,7 +358,7 @@ class Stack:
 
     async def _discard(self, broker: ChildProcess, broker_id: int, *, kill: bool) -> None:
         await (broker.kill() if kill else broker.stop())
-        if self.log_dir(broker_id).exists():
+        if exists(self.log_dir(broker_id)):
             await asyncio.to_thread(shutil.rmtree, self.log_dir(broker_id))
 
     def _write_client_files(self) -> None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.process.paths import exists
 
 _PREFERRED_USER = "nobody"
 _PASSABLE_AND_READABLE = stat.S_IXOTH | stat.S_IROTH
@@ -39,7 +40,7 @@ def unprivileged_user(data_dir: Path, programs: Iterable[Path]) -> UnprivilegedU
 
 
 def _owner_of(data_dir: Path) -> pwd.struct_passwd | None:
-    if not data_dir.exists() or data_dir.stat().st_uid == 0:
+    if not exists(data_dir) or data_dir.stat().st_uid == 0:
         return None
     try:
         return pwd.getpwuid(data_dir.stat().st_uid)

@@ -13,6 +13,7 @@ from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter, WriteRequest
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.tail_readers import TailReaders
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import UnavailableError
 from aquifer_core.journal.commits import Code, Result
@@ -275,7 +276,7 @@ def test_a_request_for_two_writers_times_out_in_both():
                 broker.owners[TROUBLED].delay_s = 3
                 partition = TOPIC.id_of(TROUBLED)
                 writes.append(await broker.writer.add(partition, producer_batch(), request))
-            await asyncio.wait_for(asyncio.shield(request.seal()), 1.1)
+            await asyncio.wait_for(shielded(request.seal()), 1.1)
             assert [write.result.error for write in writes] == [ErrorCode.request_timed_out] * 2
             assert (first.writer.is_empty, second.writer.is_empty) == (True, True)
 

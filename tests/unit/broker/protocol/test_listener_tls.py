@@ -11,6 +11,7 @@ import pytest
 import uvloop
 from aquifer_broker.protocol.listener.tls import ListenerTls
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.tls.contexts import new_context
 from cryptography.hazmat.primitives import serialization
 from fixtures.tls_authority import Authority, Pair, TlsFolder
 
@@ -64,7 +65,7 @@ def client(
     authority: Authority, folder: Path | None = None, issuer: Authority = FORMER
 ) -> ssl.SSLContext:
     """A client that trusts one authority; with a folder it shows a certificate."""
-    context = ssl.create_default_context(cadata=authority.certificate.decode())
+    context = new_context(ca_pem=authority.certificate.decode())
     if folder is not None:
         own = TlsFolder(folder).write(authority, pair=issuer.issue("client"))
         context.load_cert_chain(own.certificate_file, own.key_file)
@@ -84,8 +85,10 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 @asynccontextmanager
 async def served(tls: ListenerTls) -> AsyncIterator[int]:
     server = await asyncio.start_server(echo, "127.0.0.1", 0, ssl=tls.context)
-    yield server.sockets[0].getsockname()[1]
-    server.close()
+    try:
+        yield server.sockets[0].getsockname()[1]
+    finally:
+        server.close()
 
 
 async def is_let_in(port: int, context: ssl.SSLContext) -> bool:

@@ -32,7 +32,7 @@ _ALLOWED = {
 
 
 class Holder:
-    """A certificate without key usage and key identifiers, which Python 3.13 refuses by default."""
+    """A certificate without key usage and key identifiers, which Python refuses by default."""
 
     def __init__(self, name, issuer=None, *, is_ca=True):
         self.key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
@@ -84,16 +84,6 @@ def test_a_chain_may_end_at_any_trusted_ca_but_no_other(tmp_path, side, trusted)
     else:
         with pytest.raises(ssl.SSLCertVerificationError):
             shake_hands(client, server)
-
-
-def test_the_defaults_of_python_3_13_are_undone(monkeypatch):
-    def strict(*arguments, usual=ssl.create_default_context, **options):
-        context = usual(*arguments, **options)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", strict)
-    assert not new_context(server=True).verify_flags & ssl.VERIFY_X509_STRICT
 
 
 def test_no_other_code_creates_a_context():

@@ -13,6 +13,7 @@ from typing import Final
 from aquifer_core.config.text import NotUtf8Error, parse_edited_json
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.redaction import quotable
+from aquifer_rpc.process.paths import exists
 
 from aquifer_admin.credentials import certificates
 from aquifer_admin.credentials.authority import FILES, Authority, common_name
@@ -69,7 +70,7 @@ def write_folders(
         InvalidConfigurationError: the folder is another program's, is damaged, or cannot be written.
     """
     try:
-        if not folder.exists():
+        if not exists(folder):
             Hosts.parse({}).changed(added, removed)  # A refusal leaves no empty folder behind.
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(folder):
@@ -143,7 +144,7 @@ def _write_host(
     texts: dict[str, str] = {}
     for part, host in parts.items():
         file = folder / pem_file(part)
-        pem = file.read_text(errors="replace") if file.exists() else ""
+        pem = file.read_text(errors="replace") if exists(file) else ""
         if renew or not certificates.is_issued_by(pem, ca):
             pem = certificates.issue(ca, common_name(part), [host] if part in SERVERS else [])
         texts |= {file.name: pem} | files.of(part, host)
@@ -160,7 +161,7 @@ def _write_host(
 
 def _update(file: Path, text: str) -> bool:
     """Writes a file unless it has this text already, and returns whether it did."""
-    if file.exists() and file.read_bytes() == text.encode():
+    if exists(file) and file.read_bytes() == text.encode():
         return False
     replace_private(file, text)
     return True

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from aquifer_core.config.text import decode_edited_text
 from aquifer_rpc.process.durability import flush_to_disk
+from aquifer_rpc.process.paths import exists
 
 
 def new_secret() -> str:
@@ -19,7 +20,7 @@ def kept_text(file: Path, make: Callable[[], str]) -> str:
 
     The file is created atomically, so a crash cannot leave it empty.
     """
-    if not file.exists():
+    if not exists(file):
         replace_private(file, make())
     try:
         return decode_edited_text(file.read_bytes()).strip()

@@ -14,7 +14,8 @@ class EscapingConsole(Console):
 
     def render_str(self, text: str, **options: Any) -> Text:
         """Escapes before a string is measured, so that tables stay aligned."""
-        return super().render_str(escaped(text), **dict(options, emoji=False))
+        options["emoji"] = False
+        return super().render_str(escaped(text), **options)
 
     def render(
         self, renderable: RenderableType, options: ConsoleOptions | None = None

@@ -13,6 +13,7 @@ import structlog
 from aquifer_core.cluster_metadata.topology import HELD_UNTIL
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidConfigurationError
 from aquifer_core.runtime.backoff import Backoff
+from aquifer_rpc.process.paths import exists
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.ports import ClusterMetadata
@@ -113,7 +114,7 @@ def lock_id(log_dirs: Iterable[Path]) -> str:
     ended. Nothing on the disk could prove that: a copy of it has the same contents.
     """
     # Without a boot id (outside Linux), only the host name tells a cloned machine apart.
-    boot_id = _BOOT_ID.read_text() if _BOOT_ID.exists() else ""
+    boot_id = _BOOT_ID.read_text() if exists(_BOOT_ID) else ""
     locks = [(path / ".lock").stat() for path in log_dirs]
     identity = (socket.gethostname(), boot_id, sorted((lock.st_dev, lock.st_ino) for lock in locks))
     return hashlib.sha256(repr(identity).encode()).hexdigest()

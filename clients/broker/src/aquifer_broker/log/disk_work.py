@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from aquifer_core.concurrency.shielding import shielded
+
 
 async def on_disk[T](work: Callable[..., T], *args: object) -> T:
     """Runs work in a thread and waits for it to finish, even if the caller is cancelled.
@@ -17,7 +19,7 @@ async def on_disk[T](work: Callable[..., T], *args: object) -> T:
     """
     future = asyncio.get_running_loop().run_in_executor(None, partial(work, *args))
     try:
-        return await asyncio.shield(future)
+        return await shielded(future)
     except asyncio.CancelledError as cancelled:
         while not future.done():
             try:

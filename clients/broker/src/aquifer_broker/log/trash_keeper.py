@@ -10,6 +10,7 @@ import structlog
 from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_rpc.process.paths import entries_like
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.log.changed_logs import ChangedLogs
@@ -237,7 +238,7 @@ class TrashKeeper:
         if (opened := self.open_logs.get(log.topic_id_partition)) is not None:
             return opened.size_bytes
         with suppress(OSError):
-            return sum(e.stat().st_size for e in log.directory.glob("*.log"))
+            return sum(e.stat().st_size for e in entries_like(log.directory, "*.log"))
         return 0
 
     async def _apply_fates(self) -> None:

@@ -10,6 +10,7 @@ import structlog
 from aquifer_core.cluster_metadata import access
 from aquifer_core.cluster_metadata.acl_index import AclIndex
 from aquifer_core.errors import AquiferError, DeadlineExceededError, UnavailableError
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.atomic_file import write_atomically
@@ -110,7 +111,7 @@ class AccessCache:
     def _write_version(self, version: int) -> None:
         for path in self._checkpoints:
             try:
-                if path.with_name("meta.properties").exists():  # not an empty mount point
+                if exists(path.with_name("meta.properties")):  # not an empty mount point
                     write_atomically(path, b"%d\n" % version)
             except OSError as error:
                 logger.warning("access_checkpoint_not_written", path=str(path), error=str(error))

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_core.concurrency.shielding import shielded
 
 from aquifer_client.topic_metadata.errors import not_ready
 from aquifer_client.topic_metadata.partition_view import SCHEMA, SCHEMA_VERSION
@@ -49,7 +50,7 @@ class CacheFile:
         """Finish queued work and close the file."""
         closing = self._thread.submit(self._close)
         self._thread.shutdown(wait=False)
-        await asyncio.shield(asyncio.wrap_future(closing))
+        await shielded(asyncio.wrap_future(closing))
 
     def _run[T](self, topic_id: str, work: Callable[[sqlite3.Connection], T]) -> T:
         try:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from aquifer_admin.terminal.escaping import EscapingConsole
+from aquifer_rpc.process.paths import exists
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.cimpl import NewTopic
 from rich.progress import (
@@ -48,7 +49,7 @@ def data_folder(given: Path | None) -> Iterator[Path]:
     if given is None:
         with tempfile.TemporaryDirectory(prefix="aquifer-") as name:
             yield Path(name)
-    elif any((given / name).exists() for name in ("postgres", "backends.json")):
+    elif any(exists(given / name) for name in ("postgres", "backends.json")):
         raise ValueError(f"{given} already holds a cluster; give the demo a new --data folder")
     else:
         yield given

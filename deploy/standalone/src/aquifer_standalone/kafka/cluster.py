@@ -9,6 +9,7 @@ from typing import Final
 from aquifer_admin.credentials.kept_text import kept_text
 from aquifer_core.formats.log_dir.properties import format_properties, parse_properties
 from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.process.paths import exists
 
 from aquifer_standalone.kafka.installation import FILES, KafkaInstallation, KafkaUnavailableError
 from aquifer_standalone.kafka.ready import broker_serving
@@ -161,7 +162,7 @@ class KafkaCluster:
 
     async def _format(self, broker_id: int, properties: Path) -> None:
         """Format empty log directories, once."""
-        if all((folder / "meta.properties").exists() for folder in self.log_dirs(broker_id)):
+        if all(exists(folder / "meta.properties") for folder in self.log_dirs(broker_id)):
             return
         kind = "--standalone" if broker_id == 1 else "--no-initial-controllers"
         argv = self.settings.installation.argv(

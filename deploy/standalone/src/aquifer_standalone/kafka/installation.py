@@ -14,6 +14,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import UnavailableError
+from aquifer_rpc.process.paths import exists, is_dir, is_file
 
 from aquifer_standalone.programs import run_program
 
@@ -67,7 +68,7 @@ class KafkaInstallation:
             if self.version.startswith("3.")
             else f"-Dlog4j2.configurationFile={FILES / 'log4j2.properties'}"
         )
-        if self.class_archive.exists():
+        if exists(self.class_archive):
             # A JVM that cannot use the archive ignores it, and would say so on standard output.
             jvm = (f"-XX:SharedArchiveFile={self.class_archive}", "-Xlog:cds*=off", *jvm)
         options = (*jvm, logging, f"-Dkafka.log.level={log_level}", "-cp", f"{self.jars}/*")
@@ -82,15 +83,15 @@ async def install(version: str = NEWEST) -> KafkaInstallation:
     Raises:
         KafkaUnavailableError: Java 17, Maven or the jars are unavailable.
     """
-    if not (FILES / "pom.xml").is_file():
+    if not is_file(FILES / "pom.xml"):
         raise KafkaUnavailableError(
             "the Kafka plugin is built from source; run `make demo-kafka` in a checkout"
         )
     java = await _checked_java()
     jars = _JARS / version
-    if not jars.is_dir():
+    if not is_dir(jars):
         async with locked(_JARS / f"{version}.lock"):
-            if not jars.is_dir():
+            if not is_dir(jars):
                 await _fetch(version, jars)
     return KafkaInstallation(version=version, java=java, jars=jars)
 
@@ -108,7 +109,7 @@ async def _checked_java() -> str:
 
 def _found_java() -> str | None:
     home = os.environ.get("JAVA_HOME")
-    if home and (java := Path(home, "bin", "java")).is_file():
+    if home and is_file(java := Path(home, "bin", "java")):
         return str(java)
     return shutil.which("java")
 

@@ -19,6 +19,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import format_properties
 from aquifer_rpc.auth.identities import Identities, Role
 from aquifer_rpc.auth.tokens import read_lines
+from aquifer_rpc.process.paths import exists, is_dir
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
 _FOLDER: Final = "security"
@@ -27,7 +28,7 @@ _SERVERS: Final = ("storage", "metadata", "manager", "coordinator", "broker", "r
 
 def is_secure(data_dir: Path) -> bool:
     """Whether the folder has been started with `--secure`."""
-    return (data_dir / _FOLDER).is_dir()
+    return is_dir(data_dir / _FOLDER)
 
 
 class Credentials:
@@ -62,7 +63,7 @@ class Credentials:
 
     def _admit(self, role: Role) -> None:
         """A role is added once, with its certificate, so lines that are removed later stay removed."""
-        if (self.folder / f"{role}.pem").exists():
+        if exists(self.folder / f"{role}.pem"):
             return
         if Identities.read(self.identities_file).by_certificate([role]) is None:
             lines = [kept_text(self.identities_file, str), *self._lines_of(role)]
@@ -168,6 +169,6 @@ class Credentials:
 
     def _file(self, name: str, make: Callable[[], str]) -> Path:
         file = self.folder / name
-        if not file.exists():
+        if not exists(file):
             kept_text(file, lambda: make().rstrip() + "\n")
         return file

@@ -11,6 +11,7 @@ from pathlib import Path
 import psycopg
 from aquifer_admin.credentials.kept_text import kept_text, write_private
 from aquifer_core.errors import UnavailableError
+from aquifer_rpc.process.paths import exists
 from psycopg import sql
 
 from aquifer_standalone.life import launcher_argv
@@ -110,7 +111,7 @@ class EmbeddedPostgres:
 
     async def _initialise(self, programs: Path, user: UnprivilegedUser | None) -> None:
         """Create the database cluster in a temporary folder, then rename it into place."""
-        if (self._data_dir / "PG_VERSION").exists():
+        if exists(self._data_dir / "PG_VERSION"):
             return
         fresh = self.root / "postgres.initialising"
         password_file = self.root / "postgres.initial-password"

@@ -14,6 +14,7 @@ from typing import Final
 import structlog
 from aquifer_admin.credentials.kept_text import replace_private
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.process.paths import exists
 
 logger = structlog.get_logger(__name__)
 
@@ -65,7 +66,7 @@ def programs_of_data(root: Path) -> Path | None:
             " that created the folder into it"
         )
     wheel = wheel_programs()
-    creator = Path(record.read_text("utf-8", "replace").strip()) if record.exists() else wheel
+    creator = Path(record.read_text("utf-8", "replace").strip()) if exists(record) else wheel
     for programs in chain([creator], _on_path(), [wheel]):
         if _major_version(programs / "postgres") == int(needed):
             return programs

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Hashable
 
 from cachetools import LRUCache
 
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import RemoteStorageUnavailableError
 
@@ -36,7 +37,7 @@ class LoadingCache[Key: Hashable, Value]:
         """
         if key in self._values:
             return self._values[key]
-        return await asyncio.shield(self._loading(key, load))
+        return await shielded(self._loading(key, load))
 
     def __contains__(self, key: Key) -> bool:
         return key in self._values or key in self._loads

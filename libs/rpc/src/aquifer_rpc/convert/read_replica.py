@@ -8,7 +8,9 @@ from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
 
 
 def source_topic_to_pb(topic: SourceTopic) -> pb.SourceTopic:
-    return pb.SourceTopic(**dict(topic._asdict(), topic_id=str(topic.topic_id)))
+    fields = topic._asdict()
+    fields["topic_id"] = str(topic.topic_id)
+    return pb.SourceTopic(**fields)
 
 
 def source_topic_from_pb(message: pb.SourceTopic) -> SourceTopic:

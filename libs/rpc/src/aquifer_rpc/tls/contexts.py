@@ -1,9 +1,11 @@
-"""Creates every `ssl.SSLContext` of the suite, so that the same certificates pass on every version of Python."""
+"""Creates every `ssl.SSLContext` of the suite, so that the same certificates pass everywhere."""
 
 import ssl
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from aquifer_rpc.process.paths import is_dir
 
 
 def new_context(
@@ -11,8 +13,8 @@ def new_context(
 ) -> ssl.SSLContext:
     """Creates a context that verifies certificates as Java does.
 
-    Any trusted certificate ends a chain, also that of an intermediate CA, which Python allows by default only since 3.13.
-    The key usage and key identifier extensions are optional, although Python requires them since 3.13.
+    Any trusted certificate ends a chain, also that of an intermediate CA.
+    The key usage and key identifier extensions are optional, although Python's default requires them.
 
     Args:
         server: whether the context accepts connections. It asks for no certificate until `verify_mode` is set.
@@ -22,7 +24,7 @@ def new_context(
     Raises:
         OSError: the CAs cannot be loaded.
     """
-    is_folder = bool(ca_path) and Path(ca_path or "").is_dir()
+    is_folder = bool(ca_path) and is_dir(Path(ca_path or ""))
     context = ssl.create_default_context(
         ssl.Purpose.CLIENT_AUTH if server else ssl.Purpose.SERVER_AUTH,
         cafile=None if is_folder else ca_path or None,

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, Self
 
 import structlog
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.errors import CorruptIndexError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.formats.indexes import transaction_index
@@ -86,7 +87,7 @@ class DiskIndexCache:
             load = asyncio.create_task(self._load(name, metadata, index_type), name=f"load {name}")
             self._loads[name] = load
             load.add_done_callback(lambda done: self._loaded(name, done))
-        return await asyncio.shield(load)
+        return await shielded(load)
 
     async def _load(
         self, name: str, metadata: RemoteLogSegmentMetadata, index_type: IndexType

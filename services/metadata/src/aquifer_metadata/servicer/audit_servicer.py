@@ -1,7 +1,7 @@
 """gRPC front end of `AuditStore`."""
 
 from collections.abc import AsyncIterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 from aquifer.metadata.v1 import audit_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceServicer
@@ -121,11 +121,11 @@ class AuditServicer(AuditServiceServicer):
                 for key, retention_ms in request.retention_ms.items()
             }
         )
+        previews: list[dict[str, Any]] = [
+            preview._asdict() | {"topic_id": str(preview.topic_id)} for preview in deletions
+        ]
         return pb.ListEarlyDeletionsResponse(
-            partitions=[
-                pb.EarlyDeletion(**dict(preview._asdict(), topic_id=str(preview.topic_id)))
-                for preview in deletions
-            ]
+            partitions=[pb.EarlyDeletion(**fields) for fields in previews]
         )
 
 

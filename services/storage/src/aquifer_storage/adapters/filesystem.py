@@ -21,6 +21,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_rpc.process.durability import flush_to_disk
+from aquifer_rpc.process.paths import ABSENT, entries_like, exists, is_file
 
 from aquifer_storage.adapters.long_keys import join_key, split_key
 from aquifer_storage.adapters.request_record import RequestTotals
@@ -190,7 +191,7 @@ class FilesystemObjectStore:
                 _sync_names(path, self._root)
                 return False
             except FileNotFoundError:
-                if not temporary.exists():
+                if not exists(temporary):
                     raise
                 continue  # a concurrent deletion removed the directory
             _sync_names(path, self._root)
@@ -209,11 +210,11 @@ class FilesystemObjectStore:
         return self._temporary / f"{_digest(key)}-{uuid4().hex}"
 
     def _uploads(self, key: str) -> list[Path]:
-        return list(self._temporary.glob(f"{_digest(key)}-*"))
+        return entries_like(self._temporary, f"{_digest(key)}-*")
 
     def _stale_uploads(self, touched_before_s: float) -> list[Path]:
         stale = []
-        for path in self._temporary.glob("*"):
+        for path in entries_like(self._temporary, "*"):
             with suppress(FileNotFoundError):
                 if _TEMPORARY_NAME.fullmatch(path.name) and path.stat().st_mtime < touched_before_s:
                     stale.append(path)
@@ -232,7 +233,7 @@ class FilesystemObjectStore:
     def _replace(self, key: str, data: Buffer, found: bytes) -> bool:
         path = self._path(key)
         with self._replacing:
-            return path.is_file() and path.read_bytes() == found and self._write(key, data)
+            return is_file(path) and path.read_bytes() == found and self._write(key, data)
 
     def _unlink(self, path: Path) -> None:
         path.unlink(missing_ok=True)
@@ -244,7 +245,7 @@ class FilesystemObjectStore:
     def _find(self, prefix: str) -> list[ObjectInfo]:
         folder = (self._root / split_key(prefix)).parent if "/" in prefix else self._root
         objects = []
-        for directory, names, files in os.walk(folder):
+        for directory, names, files in os.walk(folder, onerror=_fail_listing):
             if Path(directory) == self._root:
                 names[:] = [name for name in names if name != _TEMPORARY]
             for name in files:
@@ -320,6 +321,12 @@ def _sync_names(path: Path, root: Path) -> None:
 def _sync_directory(folder: Path) -> None:
     with suppress(FileNotFoundError):  # deleted meanwhile
         _sync(folder)
+
+
+def _fail_listing(error: OSError) -> None:
+    """An unreadable folder must not pass for an empty one. A volume's `lost+found` holds no objects."""
+    if not isinstance(error, ABSENT) and Path(error.filename).name != "lost+found":
+        raise error
 
 
 def _is_removed(folder: Path) -> bool:

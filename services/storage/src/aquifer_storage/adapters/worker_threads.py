@@ -5,6 +5,8 @@ import contextvars
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from aquifer_core.concurrency.shielding import shielded
+
 
 class WorkerThreads:
     """A thread pool for blocking calls; each call needs its own timeout."""
@@ -22,7 +24,7 @@ class WorkerThreads:
         work = self._pool.submit(lambda: context.run(call, *args, **kwargs))
         future = asyncio.wrap_future(work)
         try:
-            return await asyncio.shield(future)
+            return await shielded(future)
         except asyncio.CancelledError:
             # No caller is left to receive the error.
             future.add_done_callback(lambda done: done.cancelled() or done.exception())

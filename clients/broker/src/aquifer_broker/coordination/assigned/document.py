@@ -74,8 +74,9 @@ def decode(document: str, now_ms: int) -> HeartbeatGroup | GroupRecord:
         return _heartbeat_group(values, now_ms)
     if "packed" in classic:
         classic = json.loads(unpack_text(classic["packed"]))
-    members = tuple(map(_member_record, classic["members"]))
-    return GroupRecord(**dict(_known(GroupRecord, classic), members=members))
+    known = _known(GroupRecord, classic)
+    known["members"] = tuple(map(_member_record, classic["members"]))
+    return GroupRecord(**known)
 
 
 def _heartbeat_group(values: dict[str, Any], now_ms: int) -> HeartbeatGroup:

@@ -16,6 +16,7 @@ from aquifer_core.formats.batches.batch_layout import ATTRIBUTES_POSITION
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.formats.log_dir.segment_files import LOG_SUFFIX, segment_file_name
 from aquifer_core.journal.placeholder import Coordinates
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.errors import TooManyOpenFilesError
 from aquifer_broker.log.segments.log_file import LogFile
@@ -227,7 +228,7 @@ class WalCache:
         """Chooses the file to append to. Files are evicted whole, so each must be a small part of the cache."""
         if self._spills:
             last = self._spills[-1]
-            if last.file.size_bytes < max_bytes and last.file.path.exists():
+            if last.file.size_bytes < max_bytes and exists(last.file.path):
                 return last
         self.directory.mkdir(exist_ok=True)
         path = self.directory / segment_file_name(next(self._serials), LOG_SUFFIX)

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.config.linked import Linked, link_of
 from aquifer_core.errors import AquiferError, InvalidRequestError, StaleLeaderEpochError
 from aquifer_core.ids import shared_partition
@@ -353,7 +354,7 @@ async def _when_committed(
 ) -> ProduceResponse:
     await commits.wait()
     if stored is not None:
-        await asyncio.shield(stored)
+        await shielded(stored)
     return respond()
 
 

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.log_dir.checkpoint import format_checkpoint, parse_checkpoint
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.atomic_file import write_atomically
 
@@ -37,7 +38,7 @@ class CleanerCheckpoint(NamedTuple):
     @staticmethod
     def exists(directory: Path) -> bool:
         """Whether a log has the file. Blocks."""
-        return (directory / _NAME).exists()
+        return exists(directory / _NAME)
 
     def save(self, directory: Path) -> CleanerCheckpoint:
         """Writes the file durably and returns this checkpoint. Blocks."""

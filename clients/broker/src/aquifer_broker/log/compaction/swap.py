@@ -23,6 +23,7 @@ from aquifer_core.formats.log_dir.segment_files import (
     segment_file_name,
 )
 from aquifer_rpc.process.durability import flush_to_disk
+from aquifer_rpc.process.paths import entries_like, exists
 
 from aquifer_broker.log.append.roll import delete_segments
 from aquifer_broker.log.atomic_file import fsync_directory
@@ -69,7 +70,7 @@ async def swap_segments(
             )
             for file in staged.parts():
                 file.path = state.directory / file.path.name
-                if (swap / file.path.name).exists():
+                if exists(swap / file.path.name):
                     (swap / file.path.name).rename(file.path)
             state.segments.add(staged)
             swap.rmdir()
@@ -81,12 +82,12 @@ async def swap_segments(
 def recover_swaps(directory: Path) -> None:
     """Completes or discards an interrupted swap before the log is loaded. Blocks."""
     discard_staging(directory)
-    for swap in list(directory.glob("swap-*")):
+    for swap in entries_like(directory, "swap-*"):
         if (match := re.fullmatch(r"swap-(\d+)-(\d+)", swap.name)) is None:
             continue
         base, end = map(int, match.groups())
         log_file = swap / segment_file_name(base, LOG_SUFFIX)
-        if log_file.exists():
+        if exists(log_file):
             _remove_segments(directory, base, end)
             log_file.rename(directory / log_file.name)
         for path in list(swap.iterdir()):
@@ -124,7 +125,7 @@ def recover_kafka_swaps(directory: Path) -> None:
 
 def _files_by_offset(directory: Path, suffix: str) -> dict[int, list[Path]]:
     files: dict[int, list[Path]] = {}
-    for path in directory.glob(f"*{suffix}"):
+    for path in entries_like(directory, f"*{suffix}"):
         if (offset := parse_base_offset(path.name)) is not None:
             files.setdefault(offset, []).append(path)
     return files

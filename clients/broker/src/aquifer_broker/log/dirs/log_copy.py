@@ -14,6 +14,7 @@ from aquifer_core.formats.log_dir.segment_files import (
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.runtime.limits import TokenBucket
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path, write_atomically
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
@@ -121,11 +122,11 @@ class LogCopy:
             fsync_path(self._path(segment))
             snapshot = snapshot_path(self._state.directory, segment.base_offset)
             for path in (*segment.files()[1:], snapshot):
-                if path.exists():
+                if exists(path):
                     write_atomically(self.target / path.name, _read(path))
         topic_id = self._state.topic_id_partition.topic_id
         write_atomically(self.target / LEADER_EPOCH_CHECKPOINT_NAME, epochs)
-        if (path := self._state.directory / SYNCED_EPOCH_NAME).exists():
+        if exists(path := self._state.directory / SYNCED_EPOCH_NAME):
             write_atomically(self.target / path.name, _read(path))
         if self._state.was_compacted:
             CleanerCheckpoint().save(self.target)

@@ -31,6 +31,7 @@ from aquifer_core.formats.log_dir.segment_files import (
     partition_directory,
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_rpc.process.paths import exists, is_dir
 
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
@@ -84,7 +85,7 @@ class LogDir:
                 self._take_lock()
                 self._read_identity()
                 marker = path / CLEAN_SHUTDOWN_NAME
-                self.was_clean = marker.exists()
+                self.was_clean = exists(marker)
                 self.previous_broker_epoch = _read_broker_epoch(marker)
                 marker.unlink(missing_ok=True)
                 if not self.checkpoints.read():
@@ -105,7 +106,7 @@ class LogDir:
         directories = {}
         for path in self.path.iterdir():
             key = parse_partition_directory(path.name)
-            if key is not None and path.is_dir():
+            if key is not None and is_dir(path):
                 directories[key] = path
         return directories
 
@@ -114,7 +115,7 @@ class LogDir:
         return [
             path
             for path in self.path.iterdir()
-            if path.is_dir() and path.name.endswith((DELETE_SUFFIX, FUTURE_SUFFIX))
+            if is_dir(path) and path.name.endswith((DELETE_SUFFIX, FUTURE_SUFFIX))
         ]
 
     @cached_property
@@ -172,7 +173,7 @@ class LogDir:
         Rename before deleting, so that a crash cannot leave a partial log under the final name. A
         failure leaves the whole log.
         """
-        if future.exists():
+        if exists(future):
             # The directory with the final name does not belong to this move.
             return
         try:
@@ -227,7 +228,7 @@ class LogDir:
 
 def _make(path: Path) -> None:
     """Creates a dir and its parents durably, so that a crash cannot lose their contents."""
-    missing = [ancestor for ancestor in (path, *path.parents) if not ancestor.exists()]
+    missing = [ancestor for ancestor in (path, *path.parents) if not exists(ancestor)]
     path.mkdir(parents=True, exist_ok=True)
     for created in missing:
         fsync_directory(created.parent)

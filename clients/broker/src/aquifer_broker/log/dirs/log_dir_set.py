@@ -10,6 +10,7 @@ import structlog
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.dirs.admission import admit_log_dirs
 from aquifer_broker.log.dirs.checkpoints import CheckpointedLog
@@ -235,7 +236,7 @@ class LogDirSet:
         log_dir.checkpoints.forget(key)
         with log_dir.guard:
             path = log_dir.path / partition_directory(*key)
-            return log_dir.put_aside(path, suffix) if path.exists() else None
+            return log_dir.put_aside(path, suffix) if exists(path) else None
 
     def find(self, path: Path) -> LogDir:
         """Finds an online log dir.

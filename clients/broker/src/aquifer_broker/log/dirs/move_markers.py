@@ -6,6 +6,7 @@ from typing import Final
 import structlog
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 
@@ -25,7 +26,7 @@ def write_marker(directory: Path, name: str, log_dir_id: KafkaUuid) -> None:
 
 def has_marker(directory: Path, name: str) -> bool:
     """Whether a marker exists."""
-    return (directory / name).exists()
+    return exists(directory / name)
 
 
 def remove_marker(directory: Path, name: str) -> None:

@@ -11,6 +11,7 @@ from typing import Final
 
 from aquifer_core.config.definitions import refusal
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
+from aquifer_rpc.process.paths import exists, is_dir
 
 SCRATCH_NAME: Final = "stateless.scratch"
 """No other broker may have this name in the path of a log dir."""
@@ -43,7 +44,7 @@ def scratch_dirs(parents: Sequence[Path]) -> Iterator[tuple[Path, ...]]:
 
 @contextmanager
 def _emptied(parent: Path) -> Iterator[Path]:
-    if (parent / META_PROPERTIES_NAME).exists():
+    if exists(parent / META_PROPERTIES_NAME):
         remedy = "it holds the logs of a broker that is not stateless; use another directory"
         raise refusal(_KEY, str(parent), remedy)
     path = parent / SCRATCH_NAME
@@ -92,7 +93,7 @@ def _locked(directory: Path) -> Iterator[None]:
 
 def _empty(directory: Path) -> None:
     for child in directory.iterdir():
-        if child.is_dir() and not child.is_symlink():
+        if is_dir(child) and not child.is_symlink():
             shutil.rmtree(child)
         else:
             child.unlink()

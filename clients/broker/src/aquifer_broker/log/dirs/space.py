@@ -6,6 +6,8 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from aquifer_rpc.process.paths import exists
+
 from aquifer_broker.log.dirs.log_dir import LogDir
 
 _WRITE_BYTES: Final = 16 << 20  # enough to close a log, or to recover its indexes
@@ -67,4 +69,4 @@ def space_of(path: Path) -> Space:
 
 def is_writable(path: Path) -> bool:
     """Whether a directory exists, and a small write there cannot fill its disk, which would take the log dir offline. Blocks."""
-    return path.exists() and not space_of(path).is_full
+    return exists(path) and not space_of(path).is_full

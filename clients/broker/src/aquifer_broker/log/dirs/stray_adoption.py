@@ -5,6 +5,7 @@ from pathlib import Path
 
 import structlog
 from aquifer_core.formats.log_dir.segment_files import CLEAN_SHUTDOWN_NAME, partition_directory
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.atomic_file import fsync_directory
 from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
@@ -48,7 +49,7 @@ def _set_aside(path: Path) -> None:
 def _put_back(stray: Path, key: tuple[str, int]) -> Path:
     log_dir = stray.parent
     path = log_dir / partition_directory(*key)
-    if path.exists():  # it has no segment, so the inventory lacks it
+    if exists(path):  # it has no segment, so the inventory lacks it
         _set_aside(path)
     # The checkpoints describe the log that had this name since, and the stray may date from a crash.
     checkpoints = DirCheckpoints(log_dir)

@@ -14,6 +14,7 @@ from typing import Final, Self
 import structlog
 from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import TopicIdPartition
+from aquifer_rpc.process.paths import entries_like, exists
 
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 from aquifer_broker.log.dirs.checkpoints import CheckpointedLog
@@ -112,7 +113,7 @@ def put_in_place(log: TrashedLog) -> bool:
     """
     log_dir, partition = log.log_dir, log.topic_id_partition
     with log_dir.guard:
-        if is_there := log.directory.exists():
+        if is_there := exists(log.directory):
             # First, so that records below the log start stay deleted after a crash.
             log_dir.checkpoints.take([log])
             log_dir.checkpoints.save()
@@ -125,7 +126,7 @@ def put_in_place(log: TrashedLog) -> bool:
 def mark_for_deletion(log: TrashedLog) -> Path | None:
     """Renames a proven log for deletion, and returns its new path."""
     with suppress(LogStorageError), log.log_dir.guard:
-        if log.is_proven and log.directory.exists():
+        if log.is_proven and exists(log.directory):
             name = log.directory.name.removesuffix(STRAY_SUFFIX)
             return log.directory.rename(log.directory.with_name(name[:248] + DELETE_SUFFIX))
     return None
@@ -134,7 +135,7 @@ def mark_for_deletion(log: TrashedLog) -> Path | None:
 def find_trashed(log_dir: LogDir) -> list[TrashedLog]:
     """Returns the trashed logs that earlier processes have left."""
     with suppress(LogStorageError), log_dir.guard:
-        strays = log_dir.path.glob(f"*{STRAY_SUFFIX}")
+        strays = entries_like(log_dir.path, f"*{STRAY_SUFFIX}")
         return [log for path in strays if (log := _read(log_dir, path))]
     return []
 

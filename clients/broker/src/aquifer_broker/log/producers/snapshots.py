@@ -14,6 +14,7 @@ from aquifer_core.formats.log_dir.segment_files import (
     segment_file_name,
 )
 from aquifer_core.producers.state import ProducerState
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.segments.batch_scan import BatchLocation, find_batch, next_batch, read_batch
 from aquifer_broker.log.segments.segment import LogSegment
@@ -44,7 +45,7 @@ def write_snapshot(directory: Path, producers: ProducerState) -> Path:
 def write_missing_snapshot(directory: Path, producers: ProducerState) -> None:
     """Writes the snapshot at the state's offset unless it exists. As in Kafka, offset 0 has none."""
     offset = producers.map_end_offset
-    if offset > 0 and not snapshot_path(directory, offset).exists():
+    if offset > 0 and not exists(snapshot_path(directory, offset)):
         write_snapshot(directory, producers)
 
 

@@ -18,6 +18,7 @@ from aquifer_core.formats.log_dir.segment_files import (
 )
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.atomic_file import fsync_directory
 from aquifer_broker.log.compaction.checkpoint import CleanerCheckpoint
@@ -163,7 +164,7 @@ def _remove_leftovers(directory: Path) -> None:
             base_offset = parse_base_offset(path.name)
             if base_offset is None:
                 continue
-            if not (directory / segment_file_name(base_offset, LOG_SUFFIX)).exists():
+            if not exists(directory / segment_file_name(base_offset, LOG_SUFFIX)):
                 logger.warning("orphan_index_removed", path=str(path))
                 path.unlink()
 

@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import Final
 
+from aquifer_rpc.process.paths import exists
+
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 
 REMOTE_CHECK_NAME: Final = "remote-check-pending"
@@ -16,7 +18,7 @@ def require_check(directory: Path) -> None:
 
 def is_check_due(directory: Path) -> bool:
     """Whether the marker exists. Blocks."""
-    return (directory / REMOTE_CHECK_NAME).exists()
+    return exists(directory / REMOTE_CHECK_NAME)
 
 
 def remove_check(directory: Path) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import structlog
 from aquifer_core.ports import Clock
+from aquifer_rpc.process.paths import is_dir
 
 from aquifer_broker.log.disk_work import on_disk
 
@@ -73,7 +74,7 @@ class FileCleaner:
 def _remove_paths(paths: Sequence[Path]) -> None:
     for path in paths:
         try:
-            if path.is_dir():
+            if is_dir(path):
                 shutil.rmtree(path)
             else:
                 path.unlink(missing_ok=True)

@@ -12,6 +12,7 @@ from aquifer_core.formats.indexes import offset_index, time_index
 from aquifer_core.formats.indexes.offset_index import OFFSET_INDEX_ENTRY_BYTES, OffsetIndex
 from aquifer_core.formats.indexes.time_index import TIME_INDEX_ENTRY_BYTES, TimeIndex
 from aquifer_core.formats.log_dir import segment_files
+from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.log.atomic_file import fsync_path
 from aquifer_broker.log.config import LogConfig
@@ -249,7 +250,7 @@ class LogSegment:
         Raises:
             CorruptIndexError: An index is missing or invalid; recovery rebuilds it.
         """
-        if not (self.offset_index_file.path.exists() and self.time_index_file.path.exists()):
+        if not (exists(self.offset_index_file.path) and exists(self.time_index_file.path)):
             raise CorruptIndexError(f"an index of segment {self.base_offset} is missing")
         offsets, times = self.offset_index, self.time_index
         offsets.sanity_check()
@@ -327,7 +328,7 @@ class LogSegment:
         moved = []
         for owner in self.parts():
             new = owner.path.with_name(owner.path.name + segment_files.DELETED_SUFFIX)
-            if owner.path.exists():
+            if exists(owner.path):
                 owner.path.rename(new)
                 moved.append(new)
             owner.path = new

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from aquifer_core.formats.indexes import transaction_index
+from aquifer_rpc.process.paths import exists
 
 
 class TransactionIndexFile:
@@ -15,7 +16,7 @@ class TransactionIndexFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._entries: list[transaction_index.AbortedTransaction] | None = (
-            None if path.exists() else []
+            None if exists(path) else []
         )
 
     @property
@@ -58,7 +59,7 @@ class TransactionIndexFile:
         Raises:
             CorruptIndexError: An entry cannot be read or ends below the base offset.
         """
-        if self.path.exists():
+        if exists(self.path):
             transaction_index.sanity_check(self.path.read_bytes(), base_offset)
 
     def reset(self) -> None:

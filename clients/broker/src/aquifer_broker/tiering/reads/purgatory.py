@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 import structlog
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.errors import DeadlineExceededError, ErrorReason, QuotaExceededError
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_rpc.telemetry import semconv
@@ -148,7 +149,7 @@ class RemoteReads:
             self._prioritize(read)
         read.waiting += 1
         try:
-            result = await asyncio.shield(read.task)
+            result = await shielded(read.task)
         except BaseException:
             read.waiting -= 1
             read.asked_s = asyncio.get_running_loop().time()

@@ -21,6 +21,7 @@ from aquifer_core.formats.log_dir.segment_files import (
 )
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_rpc.process.paths import is_dir
 
 from aquifer_manager.adapters.remote_index.index_file import IndexFile
 from aquifer_manager.domain.remote_index.ports import CoveredSegment
@@ -167,7 +168,7 @@ class IndexDirectory:
 
 
 def _bases(path: Path) -> list[int]:
-    if not path.is_dir():
+    if not is_dir(path):
         return []
     names = [entry.name for entry in path.iterdir() if entry.name.endswith(REMOTE_SEGMENTS_SUFFIX)]
     return sorted(base for name in names if (base := parse_base_offset(name)) is not None)

@@ -11,6 +11,7 @@ from typing import BinaryIO, Final, Self
 import structlog
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_rpc.process.paths import exists, is_dir
 
 from aquifer_manager.adapters.remote_index.directory import IndexDirectory
 
@@ -64,11 +65,11 @@ class IndexStore:
 
     def delete(self, tip: TopicIdPartition) -> None:
         path = self._directory / _name(tip)
-        if path.exists():
+        if exists(path):
             shutil.rmtree(path)
 
     def delete_unused(self, used: Collection[TopicIdPartition], unused_for_s: float) -> int:
-        if not self._directory.is_dir():
+        if not is_dir(self._directory):
             return 0
         names = {_name(tip) for tip in used}
         before_s = time.time() - unused_for_s

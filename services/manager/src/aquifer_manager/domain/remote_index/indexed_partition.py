@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
@@ -137,7 +138,7 @@ async def _in_thread[T](work: Callable[[], T]) -> T:
     """
     running = asyncio.create_task(asyncio.to_thread(work))
     try:
-        return await asyncio.shield(running)
+        return await shielded(running)
     except asyncio.CancelledError as cancelled:
         await asyncio.wait([running])
         if running.cancelled():

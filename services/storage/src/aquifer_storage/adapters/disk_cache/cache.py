@@ -14,6 +14,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.process.paths import entries_like, exists
 
 from aquifer_storage.adapters.disk_cache.index import DiskCacheIndex, is_damage
 from aquifer_storage.domain.read.chunk_cache import ChunkKey
@@ -113,7 +114,7 @@ class DiskCache:
     def _open(self) -> None:
         self._index.open()
         old_s = time.time() - _OLD_PART_S
-        for part in self._chunks.glob("*.part"):
+        for part in entries_like(self._chunks, "*.part"):
             with suppress(FileNotFoundError):  # its process has just finished it
                 if part.stat().st_mtime < old_s:
                     part.unlink()
@@ -153,7 +154,7 @@ class DiskCache:
                     part.replace(target)
         except OSError:
             with self._index.transaction():
-                if not target.exists():  # a missing file must not count toward the capacity
+                if not exists(target):  # a missing file must not count toward the capacity
                     self._index.remove(name)
             raise
         finally:

@@ -11,6 +11,7 @@ from typing import Final
 
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.process.durability import flush_to_disk
+from aquifer_rpc.process.paths import exists
 
 from aquifer_storage.adapters.keys.wrapping_keys import WrappingKey, parse_wrapping_key
 from aquifer_storage.domain.ports import KeyWrapper
@@ -47,7 +48,7 @@ class LoginKey:
     def _read(self, *, may_create: bool) -> WrappingKey:
         shown = quotable(str(self._path))
         try:
-            if may_create and not self._path.exists():
+            if may_create and not exists(self._path):
                 self._create()
             return parse_wrapping_key(self._path.read_bytes(), f"the login key {shown}")
         except OSError as error:

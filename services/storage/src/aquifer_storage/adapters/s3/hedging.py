@@ -82,7 +82,8 @@ class Hedger:
 
     async def close(self) -> None:
         """Wait for cancelled requests to release their connections."""
-        await asyncio.gather(*self._losers, return_exceptions=True)
+        if self._losers:
+            await asyncio.wait(self._losers)
 
     async def _timed[T](
         self, request: Callable[[ResponseTimer], Coroutine[None, None, T]], timer: ResponseTimer

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 
 import structlog
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_core.formats.batches.checksum import Buffer
@@ -69,7 +70,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         # As with a thread, a cancelled caller must not clean up before the write has ended.
         direct = self._writes.start(self._try_directly(key, bytes(data)))
         try:
-            written = await asyncio.shield(direct)
+            written = await shielded(direct)
         except asyncio.CancelledError:
             await asyncio.gather(direct, return_exceptions=True)
             raise

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     CorruptSegmentError,
@@ -98,7 +99,7 @@ class ChunkReader:
         self._following.observe(segment, number, plan)
         entry = self._demand(segment, number, plan, next_segment)
         try:
-            yield await asyncio.shield(entry.loaded)
+            yield await shielded(entry.loaded)
         finally:
             self.cache.unpin(entry)
 
@@ -123,7 +124,7 @@ class ChunkReader:
             return await self._stored.hold(segment, numbers, self._options.read_size_bytes)
         if entry is None:
             self._begin(self._read(segment, entries), entries)
-        await asyncio.gather(*(asyncio.shield(entry.loaded) for entry in entries))
+        await asyncio.gather(*(shielded(entry.loaded) for entry in entries))
         return len(entries)
 
     def forget(self, metadata: RemoteLogSegmentMetadata) -> None:

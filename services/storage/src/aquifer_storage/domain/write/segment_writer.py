@@ -12,6 +12,7 @@ from functools import partial
 import structlog
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.concurrency.keyed_locks import KeyedLocks
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     ConcurrentUpdateError,
@@ -206,7 +207,7 @@ class SegmentWriter:
             logger.warning(
                 "segment_copy_failed", segment_id=str(metadata.segment_id), error=repr(error)
             )
-            await asyncio.shield(self._cleanups.start(self._clean_up(metadata, upload)))
+            await shielded(self._cleanups.start(self._clean_up(metadata, upload)))
             raise
 
     async def _wait_for_other(self, metadata: RemoteLogSegmentMetadata) -> StoredManifest:

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.cluster_metadata.trash import TrashRules
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy import Row, select
@@ -59,7 +60,7 @@ class _Reads:
             await asyncio.wait([self._running])
         running = self._database.detach(read())
         self._running = running
-        result = await asyncio.shield(running)
+        result = await shielded(running)
         self._running = None
         return result
 

@@ -112,7 +112,8 @@ async def _reports(
     )
     reports: defaultdict[KafkaUuid, dict[int, Report]] = defaultdict(dict)
     for row in await connection.execute(query):
-        fields = dict(row._asdict(), waits_for=Wait(row.waits_for))
+        fields = row._asdict()
+        fields["waits_for"] = Wait(row.waits_for)
         topic_id, number = from_uuid(fields.pop("topic_id")), fields.pop("partition")
         reports[topic_id][number] = Report(key=log_key(topic_id, number), **fields)
     return reports

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import psycopg
 import structlog
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -50,7 +51,7 @@ class Commits:
 
         running = asyncio.create_task(committed())
         try:
-            return await asyncio.shield(running)
+            return await shielded(running)
         except asyncio.CancelledError:
             self._abandoned.start(self._finish(running, connection, release.pop_all()))
             raise

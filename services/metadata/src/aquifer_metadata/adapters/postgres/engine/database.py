@@ -16,6 +16,7 @@ from math import inf
 from typing import Any, Final
 
 import structlog
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     AquiferError,
@@ -388,7 +389,7 @@ class Database(AbstractAsyncContextManager["Database"]):
         # With reserved connections, callers wait on a semaphore and not in the pool, so a kept connection cannot block them.
         may_keep = self._share is not None and not (self._lifetime.is_over or self._seen.is_pooled)
         if not (may_keep and changes_before == self._seen.changes and self._kept.keep(connection)):
-            await asyncio.shield(self._start_release(connection))
+            await shielded(self._start_release(connection))
 
     def _start_release(self, connection: AsyncConnection) -> asyncio.Task[None]:
         return self._returns.start(_close(connection, self._lifetime))

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 from dataclasses import asdict
-from typing import Final
+from typing import Any, Final
 
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.linked import is_being_copied
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import select, text, update
+from sqlalchemy import Row, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.bounds import forget_other_bounds
@@ -106,13 +106,9 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
         for row in await connection.execute(select(recovery_report))
     ]
     remote = [
-        RemotePartition(**dict(row._asdict(), topic_id=from_uuid(row.topic_id)))
-        for row in await connection.execute(_REMOTE_PARTITIONS)
+        RemotePartition(**_fields(row)) for row in await connection.execute(_REMOTE_PARTITIONS)
     ]
-    journal = [
-        JournalLog(**dict(row._asdict(), topic_id=from_uuid(row.topic_id)))
-        for row in await connection.execute(_JOURNAL_LOGS)
-    ]
+    journal = [JournalLog(**_fields(row)) for row in await connection.execute(_JOURNAL_LOGS)]
     restored = await load_topics(connection)
     excluded = set(map(from_uuid, (*state.excluded_topic_ids, *await erased_topic_ids(connection))))
     unproven = set(map(from_uuid, state.unproven_topic_ids))
@@ -214,3 +210,7 @@ async def _resume_copies(connection: AsyncConnection, evidence: Sequence[TopicEv
     if tiered:
         await connection.execute(_RESUME_COPY_AT_GAP, tiered)
         await connection.execute(_RESUME_COPY_AT_LOSS, tiered)
+
+
+def _fields(row: Row[*tuple[Any, ...]]) -> dict[str, Any]:
+    return row._asdict() | {"topic_id": from_uuid(row.topic_id)}

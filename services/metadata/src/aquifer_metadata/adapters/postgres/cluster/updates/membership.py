@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.topology import MISSED_BROKER, MISSED_COORDINATOR, BrokerInfo
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.errors import UnavailableError
 from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -61,7 +62,7 @@ class MembershipChanges:
         running = self._running[name] = self._database.detach(self._batcher.answer(change))
         running.add_done_callback(lambda _: self._running.pop(name, None))
         try:
-            result: T = await asyncio.shield(running)
+            result: T = await shielded(running)
         finally:
             if not change.has_lock:
                 running.cancel()

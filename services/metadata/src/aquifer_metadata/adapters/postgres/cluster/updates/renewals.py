@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
+from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -59,7 +60,7 @@ class Renewals:
             async with asyncio.timeout(self._lengths["lease_ms"] / 1000):
                 return await self._batcher.answer((broker_id, broker_epoch))
 
-        return await asyncio.shield(self._database.detach(work()))
+        return await shielded(self._database.detach(work()))
 
     async def extend_claim(self, claim: BrokerClaim) -> bool:
         """Extends a claim that the process holds; False if it holds none that is safe to extend."""
