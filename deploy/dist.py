@@ -16,7 +16,7 @@ from aquifer_core import __version__
 from aquifer_standalone.kafka.installation import CHECKOUT, KafkaUnavailableError
 from aquifer_standalone.kafka.plugin import plugin_jar
 
-_TOOLS: Final = {"javac": "a JDK 17 (javac)", "mvn": "Maven (mvn)"}
+_TOOLS: Final = {"javac": "JDK 25 (javac)", "mvn": "Maven 3.10 (mvn)"}
 _FURTHER_TOOLS: Final = {"helm": "Helm (helm)", "docker": "Docker (docker)"}
 _TARGETS: Final = ("storage", "metadata", "manager", "coordinator", "broker", "admin")
 _BUILD_S: Final = 1800

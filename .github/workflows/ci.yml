@@ -9,6 +9,9 @@ on:
 permissions:
   contents: read
 
+env:
+  JAVA_HOME: "" # The runner's names an older JDK than the one that .ci/install-programs puts on PATH.
+
 jobs:
   ci:
     runs-on: ubuntu-24.04

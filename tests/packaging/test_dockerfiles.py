@@ -65,7 +65,9 @@ def test_a_build_without_a_target_fails_and_names_the_targets():
 
 def test_the_base_is_pinned_and_the_same_for_all():
     [base] = {_values(name, "FROM")[0] for name in _stages()}
-    assert re.fullmatch(r"python:3\.11\.\d+-slim-\w+", base)
+    assert re.fullmatch(
+        rf"python:{(ROOT / '.python-version').read_text().strip()}\.\d+-slim-\w+", base
+    )
 
 
 @every_target

@@ -6,6 +6,7 @@ import aiohttp
 import pytest
 from aquifer_standalone.ports import hold_port
 from fixtures.applications.processes import JVM, WAIT_S, installed, java_application
+from fixtures.programs import require_program
 
 pytestmark = [pytest.mark.wide, pytest.mark.alone, pytest.mark.timeout(900)]
 
@@ -15,7 +16,7 @@ CONFLICT = 409
 
 @pytest.fixture
 def apicurio():
-    """The folder of the distribution, beside which is a JDK that is new enough for it."""
+    """The folder of the distribution."""
     return installed("apicurio")
 
 
@@ -87,7 +88,7 @@ async def test_schemas_and_their_ids_outlive_all_brokers_and_the_registry(
     """The registry keeps its state in memory, so the second process knows only what it reads from its topic."""
     stack, registry = stateless_stack, Registry()
     command = (
-        apicurio.parent / "jdk/lib/jvm/bin/java",
+        require_program("java"),
         *JVM,
         "-Dapicurio.storage.kind=kafkasql",
         f"-Dapicurio.kafkasql.bootstrap.servers={stack.bootstrap}",

@@ -1,5 +1,7 @@
 """Filesystem objects survive a power failure, and writes succeed during concurrent deletions."""
 
+import errno
+import os
 from pathlib import Path
 from typing import Any
 
@@ -61,3 +63,26 @@ async def test_write_survives_concurrent_directory_removal(
     assert not failures
     assert await store.get("topic/0/one.log") == b"1"
     await store.close()
+
+
+@pytest.mark.parametrize("folder", ["topic", "lost+found"])
+async def test_an_unreadable_folder_of_objects_fails_the_listing(tmp_path, monkeypatch, folder):
+    store = FilesystemObjectStore(tmp_path)
+    await store.check()
+    await store.create("topic/0/one.log", b"123")
+    (tmp_path / "lost+found").mkdir()
+
+    def scandir(path, usual=os.scandir):
+        if Path(path).name == folder:
+            raise PermissionError(errno.EACCES, "Permission denied", path)
+        return usual(path)
+
+    async def keys():
+        return [each.key async for each in store.list_objects("")]
+
+    monkeypatch.setattr(os, "scandir", scandir)
+    if folder == "lost+found":
+        assert await keys() == ["topic/0/one.log"]
+    else:
+        with pytest.raises(RemoteStorageUnavailableError, match="Permission denied"):
+            await keys()

@@ -112,7 +112,8 @@ def _parser() -> argparse.ArgumentParser:
     )
 
     kafka = commands.add_parser(
-        "demo-kafka", help="run the demo with Apache Kafka and the plugin; needs Java 17 and Maven"
+        "demo-kafka",
+        help="run the demo with Apache Kafka and the plugin; needs JDK 25 and Maven 3.10",
     )
     kafka.add_argument("--data", type=Path, metavar="FOLDER", help="keep the data here afterwards")
     kafka.add_argument("--megabytes", type=_count, default=96, help="tier at least this much")

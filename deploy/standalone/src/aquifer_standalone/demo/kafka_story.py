@@ -63,7 +63,7 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
         0 if all clients read every record back unchanged, otherwise 1.
 
     Raises:
-        KafkaUnavailableError: there is no Java 17 or no Maven here.
+        KafkaUnavailableError: JDK 25 or Maven 3.10 is missing.
     """
     with console.status(f"fetching Apache Kafka {version} and building the plugin"):
         installation, plugin = await install(version), await plugin_jar()

@@ -97,7 +97,7 @@ class Azurite(Emulator):
     """Microsoft's emulator of Blob Storage. It saves its index every five seconds, so a crash loses the latest writes."""
 
     PROGRAM = "azurite-blob"
-    _INSTALL = "npm install --global azurite@3.35.0"
+    _INSTALL = "npm install --global azurite@3.38.0"
 
     def options(self, bucket: str) -> AzureOptions:
         return AzureOptions(

@@ -1,6 +1,5 @@
 """What stock clients encode is read identically, for every codec, and the other way round."""
 
-import warnings
 from collections.abc import Callable
 
 import cramjam
@@ -12,11 +11,8 @@ from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.record_batch import CompressionCodec, RecordBatch, validate_crc
 from aquifer_core.formats.batches.records import Record, decode_records, encode_batch
 from aquifer_core.formats.batches.snappy_framing import iter_snappy_blocks
-
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore", DeprecationWarning)  # its own, while it is imported
-    from kafka.record.default_records import DefaultRecordBatch as KafkaPythonBatch  # type: ignore[import-untyped]
-    from kafka.record.default_records import DefaultRecordBatchBuilder as KafkaPythonBuilder
+from kafka.record.default_records import DefaultRecordBatch as KafkaPythonBatch  # type: ignore[import-untyped]
+from kafka.record.default_records import DefaultRecordBatchBuilder as KafkaPythonBuilder
 
 RECORDS = [
     Record(offset=0, timestamp_ms=1_700_000_000_000, key=b"key", value=b"value" * 100),
