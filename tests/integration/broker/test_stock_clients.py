@@ -1,6 +1,7 @@
 """Unmodified clients at their default settings: what one writes every other reads, byte for byte."""
 
 import asyncio
+import inspect
 import os
 from collections.abc import Callable
 from typing import Any, Final
@@ -114,7 +115,7 @@ async def read_with_aiokafka(address: str, topic: str) -> list[Record]:
 
 
 async def finished(work: Callable[..., Any], *args: Any) -> Any:
-    if asyncio.iscoroutinefunction(work):
+    if inspect.iscoroutinefunction(work):
         return await work(*args)
     return await in_thread(work, *args)
 

@@ -24,7 +24,7 @@ from aquifer_metadata.adapters.postgres.schema import migrate
 from aquifer_standalone.life import launcher_argv
 from aquifer_standalone.servers.postgres_programs import wheel_programs
 from aquifer_standalone.unprivileged import unprivileged_user
-from psycopg import pq, waiting
+from psycopg import generators, pq, waiting
 
 from simulation.machine.world import Pipe, real_sleep, world
 
@@ -295,13 +295,15 @@ async def _wait(connection, steps, **_):
     return statement.result
 
 
-async def _connect(steps, interval=0.0, timeout=None):
+async def _connect(cls, conninfo, *, timeout):
     began_s = world.now_s
     while world.is_cut(world.running.host, DATABASE_HOST):
         await asyncio.sleep(0.5)
         if world.now_s - began_s >= timeout:
             raise psycopg.errors.ConnectionTimeout("connection timeout expired")
-    connection = waiting.wait_conn(steps, interval=1.0)
+    pgconn = generators.connect_start(conninfo)
+    waiting.wait_connect(pgconn, interval=1.0)
+    connection = cls(pgconn)
     server = servers[connection.info.host]
     connection.observer, connection.clock = server.observer, server.clock
     connection.pid, connection.began_us = connection.pgconn.backend_pid, 0
@@ -347,7 +349,8 @@ def install():
         connection.path.settings = defaults
         return await real_settings(connection, parameters, defaults)
 
-    waiting.wait_conn_async, Database.notify, session._settings = _connect, notify, settings
+    Database.notify, session._settings = notify, settings
+    psycopg.AsyncConnection._connect_attempt = classmethod(_connect)
     psycopg.AsyncConnection.close = close
     psycopg.AsyncConnection.wait = _wait
     psycopg.AsyncConnection.notifies = _notifications

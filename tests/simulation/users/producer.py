@@ -71,6 +71,7 @@ class Producer:
         if not self._is_v2:
             await self._ask(ApiKey.ADD_OFFSETS_TO_TXN, 3, group_id=group, **self._identity)
         version, values = 5 if self._is_v2 else 3, member | self._identity | {"topics": topics}
+        values["generation_id_or_member_epoch"] = member.get("generation_id", -1)
         await self._client.to_coordinator(group, ApiKey.TXN_OFFSET_COMMIT, version, **values)
 
     async def end(self, *, commit):

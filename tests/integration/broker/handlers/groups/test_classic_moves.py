@@ -70,7 +70,12 @@ async def test_each_api_reads_the_stored_group(first, start_broker):
         (ApiKey.HEARTBEAT, 3, member, set()),
         (ApiKey.OFFSET_COMMIT, 8, member | {"generation_id_or_member_epoch": 1}, set()),
         (ApiKey.OFFSET_COMMIT, 8, {}, {"unknown_member_id"}),
-        (ApiKey.TXN_OFFSET_COMMIT, 3, member | {"member_id": "x"}, {"unknown_member_id"}),
+        (
+            ApiKey.TXN_OFFSET_COMMIT,
+            3,
+            {"member_id": "x", "generation_id_or_member_epoch": 1},
+            {"unknown_member_id"},
+        ),
         (ApiKey.OFFSET_DELETE, 0, {}, {"group_subscribed_to_topic"}),
         (ApiKey.DELETE_GROUPS, 2, {"groups_names": [G]}, {"non_empty_group"}),
         (ApiKey.SHARE_GROUP_HEARTBEAT, 1, {}, {"group_id_not_found"}),

@@ -139,7 +139,7 @@ class TxnOffsetCommitHandler(OffsetCommitHandler):
                 _producer(body),
                 offsets,
                 group_id=body.group_id,
-                member=(identity, getattr(body, "generation_id", -1)),
+                member=(identity, getattr(body, "generation_id_or_member_epoch", -1)),
                 add=body.__version__ >= 5,
             )
         except TransactionError as error:

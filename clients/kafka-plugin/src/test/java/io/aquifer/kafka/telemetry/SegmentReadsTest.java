@@ -8,6 +8,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.opentelemetry.api.trace.Tracer;
 import io.opentelemetry.sdk.trace.SdkTracerProvider;
+import io.opentelemetry.sdk.trace.export.SimpleSpanProcessor;
+import io.opentelemetry.sdk.trace.export.SpanExporter;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -21,7 +23,11 @@ import org.junit.jupiter.api.Test;
 class SegmentReadsTest {
     private static final TopicIdPartition PARTITION = new TopicIdPartition(Uuid.randomUuid(), 3, "orders");
 
-    private final Tracer tracer = SdkTracerProvider.builder().build().get("test");
+    // Without a processor, no span records.
+    private final Tracer tracer = SdkTracerProvider.builder()
+            .addSpanProcessor(SimpleSpanProcessor.create(SpanExporter.composite()))
+            .build()
+            .get("test");
     private final List<Runnable> timers = new ArrayList<>();
     private final SegmentReads reads = new SegmentReads(timers::add);
     private final RemoteLogSegmentMetadata segment = segment();
