@@ -56,7 +56,9 @@ class Partition(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def elect_a_replica_in_sync(self, data):
-        committed = max(self.high_watermark, min(self.known.end_offset, self.end))
+        # A new leader's high watermark can lag. What was audited or expired is committed all the same.
+        recorded = max(self.known.start_offset, self.known.end_offset)
+        committed = max(self.high_watermark, min(recorded, self.end))
         self.lead(data.draw(st.integers(committed, self.end)))
         self.high_watermark = data.draw(st.integers(self.start, self.high_watermark))
 

@@ -1,5 +1,8 @@
 """Translates Kafka's client security properties, under Java's or librdkafka's names, for aiokafka and librdkafka."""
 
+# Lets `inspect.signature` read annotations whose names only type checkers import.
+from __future__ import annotations
+
 import difflib
 import re
 from collections.abc import Mapping

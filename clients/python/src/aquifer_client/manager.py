@@ -1,5 +1,8 @@
 """Client for inspecting and controlling tiering and for reading remote records."""
 
+# Lets `inspect.signature` read annotations whose names only type checkers import.
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Self

@@ -1,5 +1,8 @@
 """The RemoteLogMetadataManager over gRPC."""
 
+# Lets `inspect.signature` read annotations whose names only type checkers import.
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING

@@ -1,5 +1,8 @@
 """Sends the changes of segment metadata that callers make at the same time in one request."""
 
+# Lets `inspect.signature` read annotations whose names only type checkers import.
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 

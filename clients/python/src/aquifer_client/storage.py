@@ -1,5 +1,8 @@
 """The RemoteStorageManager over gRPC."""
 
+# Lets `inspect.signature` read annotations whose names only type checkers import.
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial

@@ -3,6 +3,9 @@
 python -m aquifer_rpc.health_check 127.0.0.1:7100
 """
 
+# Lets `inspect.signature` read annotations whose names only type checkers import.
+from __future__ import annotations
+
 # Containers start this every few seconds. Aquifer's client and the generated messages would double its cost.
 import argparse
 import asyncio
