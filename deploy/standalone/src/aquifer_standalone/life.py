@@ -7,6 +7,7 @@ import signal
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from signal import Signals
 
 import structlog
 from aquifer_core.errors import UnavailableError
@@ -63,7 +64,7 @@ class ProcessRun:
         """The process id while the process runs."""
         return self._process.pid if self._process.returncode is None else None
 
-    def signal(self, number: signal.Signals) -> None:
+    def signal(self, number: Signals) -> None:
         """Send a signal; nothing happens when the process has ended."""
         if self.pid is not None:
             with contextlib.suppress(ProcessLookupError):

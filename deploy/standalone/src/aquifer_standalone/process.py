@@ -1,10 +1,10 @@
 """Starts, restarts and stops one supervised child process."""
 
 import asyncio
-import signal
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
+from signal import Signals
 from typing import Self
 
 import structlog
@@ -134,7 +134,7 @@ class ChildProcess:
 
     async def kill(self) -> None:
         """Send SIGKILL; the process stays down until `start`."""
-        self.signal(signal.SIGKILL)
+        self.signal(Signals.SIGKILL)
         await self.stop()
 
     async def __aenter__(self) -> Self:
@@ -144,7 +144,7 @@ class ChildProcess:
     async def __aexit__(self, *_exc: object) -> None:
         await self.stop()
 
-    def signal(self, number: signal.Signals) -> None:
+    def signal(self, number: Signals) -> None:
         """Send a signal to the running process, for example to crash it; nothing happens when it does not run."""
         if self._run is not None:
             self._run.signal(number)
