@@ -49,7 +49,8 @@ setup: .venv/installed ## Create .venv with all packages (editable) and tools
 	@# Without --clear, an environment of another version would keep its interpreter.
 	$(PYTHON) -m venv $(if $(filter-out $(call version_of,$(PYTHON)),$(call version_of,$(BIN)/python)),--clear) .venv
 	@grep -vE '^($(UNPINNED_ON_MACOS))==' constraints.txt > .venv/constraints-macos.txt
-	$(BIN)/python -m pip install -q --disable-pip-version-check $(PINS) hatchling editables
+	@# Where lz4 has no wheel, its build needs the isolation that the second command turns off.
+	$(BIN)/python -m pip install -q --disable-pip-version-check $(PINS) hatchling editables lz4
 	$(BIN)/python -m pip install -q --disable-pip-version-check --no-compile --no-build-isolation $(PINS) -r requirements-dev.txt
 	@# Unlike pip, this uses every core. Like pip, it passes over files that are not meant for this Python.
 	@$(BIN)/python -W ignore -m compileall -qq -j0 .venv/lib $(MEMBERS) || true
