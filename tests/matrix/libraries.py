@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from aquifer_standalone.kafka.installation import VERSIONS, KafkaUnavailableError, install
-from fixtures.clients.client_drivers import go_program, node_with_kafkajs, python_packages
+from fixtures.clients.client_drivers import go_program, node_with_kafkajs, python_with_packages
 from fixtures.supervised import skip_unless_ci
 
 _DRIVERS = Path(__file__).with_name("drivers")
@@ -48,15 +48,22 @@ async def current_libraries():
 
 
 async def all_libraries():
-    """Also Java 3, and releases of librdkafka and aiokafka from 2024."""
-    old = await asyncio.to_thread(python_packages, "old-python-clients", *_OLD_PYTHON_CLIENTS)
+    """Also Java 3, and releases of librdkafka and aiokafka from 2024, which have no wheels for a current Python."""
+    python, old = await asyncio.to_thread(
+        python_with_packages, "3.11", "old-python-clients", *_OLD_PYTHON_CLIENTS
+    )
     return [
         *await current_libraries(),
         await _java("java-3", VERSIONS[-1]),
         Library(
-            name="librdkafka-2.5", argv=_python("librdkafka"), environment=old, processor_copies=4
+            name="librdkafka-2.5",
+            argv=_python("librdkafka", python),
+            environment=old,
+            processor_copies=4,
         ),
-        Library(name="aiokafka-0.12", argv=_python("aiokafka"), environment=old, has_rack=False),
+        Library(
+            name="aiokafka-0.12", argv=_python("aiokafka", python), environment=old, has_rack=False
+        ),
     ]
 
 
@@ -65,8 +72,8 @@ def records_only(library):
     return replace(library, roles=("transactional",) if library.name == "librdkafka" else ())
 
 
-def _python(library):
-    return sys.executable, _DRIVERS / f"with_{library}.py"
+def _python(library, python=sys.executable):
+    return python, _DRIVERS / f"with_{library}.py"
 
 
 async def _java(name, version):
