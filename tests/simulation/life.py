@@ -6,8 +6,6 @@ import json
 import re
 import traceback
 
-from aquifer_core.config.topic import is_coordinated
-
 from simulation import checks
 from simulation.machine.world import world
 from simulation.model import excuses, rules, statements
@@ -69,9 +67,6 @@ class Life:
         token, key = b"<%b#%d>" % (self.name.encode(), number), b"k%d" % (number % _KEYS)
         record = Record(
             token=token, partition=partition, key=erasing or key, is_tombstone=bool(erasing)
-        )
-        record.is_coordinated = is_coordinated(
-            self.site.cluster.configs(self.name) or self.log.configs
         )
         self.log.records.append(record)
         return record

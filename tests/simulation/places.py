@@ -17,6 +17,8 @@ from simulation.model.ledger import TOKEN, Copy, Manifest, Medium
 
 _REWRITTEN = re.compile(rb'"generation": [1-9]')
 _TRASH = "_aquifer/trash/"
+_COORDINATED = "-coordinated/"
+"""Ends the folder of the WAL files that a rebuild can read without placeholders."""
 _CLUSTER_MANIFEST = re.compile(r"_aquifer/clusters/[^/]+/(\d+)\.json\.gz")
 _FINISHED = "SELECT segment_id FROM remote_log_segment WHERE topic_id = %s AND state = %s"
 _ID_LENGTH = 22
@@ -74,11 +76,12 @@ class Places:
         """Yields the copies in WAL files and on disks, each with its tokens."""
         if log.origin:
             return
-        coordinated, in_files = {each.token for each in log.records if each.is_coordinated}, set()
+        in_files = set()
         for key, (data, _) in self._objects.items():
             if key.startswith("wal/"):
                 in_files |= tokens_in(data)
-                yield Copy(Medium.WAL, key), tokens_in(data) & coordinated
+                if _COORDINATED in key:
+                    yield Copy(Medium.WAL, key), tokens_in(data)
         for broker, number, batch in self._batches_on_disks(log):
             if is_placeholder(batch):
                 tokens = {e.token for e in log.records if _may_stand_for(batch, number, e)}

@@ -137,7 +137,6 @@ class Record:
     key: bytes = b""
     is_tombstone: bool = False
     is_transactional: bool = False
-    is_coordinated: bool = False
     written_s: float = field(default_factory=time.time)
     fate: Fate = Fate.UNKNOWN
     offset: int | None = None
