@@ -41,3 +41,22 @@ def plans(_chance):
     yield Plan(
         layout="disks", scripts=scripts, events=[(), ("minutes_pass", "lose_database"), (), ()]
     )
+    yield from _untiered_deletions()
+
+
+def _untiered_deletions():
+    """A topic deletes records while its tiering is off, before or after a rebuild, and is tiered again."""
+    beginnings = (
+        ("classic", None, None),
+        ("tiered", None, "disable_tiering"),
+        ("tiered", "delete_records", "disable_tiering"),
+        ("tiered", "tier_and_keep", "disable_tiering"),
+    )
+    deletions = (("delete_records", None, None), (None, None, "delete_records"), (None,) * 3)
+    scripts = [
+        (*first, None, *some, "enable_tiering")
+        for first, some in itertools.product(beginnings, deletions)
+    ]
+    for wait, outage in itertools.product(("minutes_pass", "day_passes"), ((), ("stop_metadata",))):
+        rounds = [(), (), (wait,), outage, ("lose_database",), (), ()]
+        yield Plan(layout="disks", scripts=scripts, events=rounds)

@@ -98,6 +98,21 @@ async def disable_tiering(life):
 
 
 @side_operation
+async def tier_and_keep(life):
+    """Tiers a long segment that stays on the disks, so that its records outlast the end of tiering."""
+    await alter_by_request(life, {"local.retention.ms": "-2"})
+    for _ in range(8):
+        await life.write()
+    last = next(each for each in reversed(life.log.records) if not each.partition)
+    await alter_by_request(life, {"segment.ms": "1000"})
+    await asyncio.sleep(1.1)
+    await life.write()
+    await alter_by_request(life, {"segment.ms": TIERED["segment.ms"]})
+    await asyncio.sleep(6)
+    return bool(life.site.places.segments(last.token))
+
+
+@side_operation
 async def switch_tiering_twice(life):
     """Switches tiering off and on within one round, so that a broker that is away misses both."""
     if not await disable_tiering(life):

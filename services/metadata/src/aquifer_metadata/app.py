@@ -431,6 +431,7 @@ def _serve_cluster(
     recovery = SqlRecoveryStore(
         database,
         signal,
+        fates,
         max_partitions=settings.cluster.max_partitions_per_topic,
         has_grace=bool(_trash_policy(settings).grace_ms),
     )

@@ -16,10 +16,12 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.recovery.manifest import decode, read_manifest
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.adapters.postgres.trash.forgetting import TopicForgetting
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.app import running_server
 from aquifer_metadata.domain.recovery.ports import LogReport, RestoreOptions
+from aquifer_metadata.domain.trash import TrashPolicy
 from aquifer_metadata.settings import RemoteLogSettings
 from aquifer_rpc.channel import connect
 from contract.remote_log_metadata.steps import brought_to, move_deletion
@@ -48,15 +50,14 @@ class Site(Service):
         remote_log = RemoteLogSettings(undelete_grace_s=grace_s)
         settings = metadata_settings(dsn).model_copy(update={"remote_log": remote_log})
         address = f"127.0.0.1:{(await enter(running_server(settings))).port}"
-        super().__init__(
-            dsn, await enter(connect(address)), GrpcRemoteLogMetadataManager(), hides=True
-        )
+        super().__init__(dsn, await enter(connect(address)), GrpcRemoteLogMetadataManager())
         await self.rlmm.configure({"endpoints": address})
         self.stack.push_async_callback(self.rlmm.close)
         self.database = await enter(Database(DatabaseOptions(dsn=dsn, pool_size=2)))
         self.signal = ChangeSignal(self.database)
+        fates = Fates(self.database, TrashPolicy(grace_ms=grace_s * 1000), SystemClock())
         self.recovery = SqlRecoveryStore(
-            self.database, self.signal, max_partitions=9, has_grace=grace_s > 0
+            self.database, self.signal, fates, max_partitions=9, has_grace=grace_s > 0
         )
 
     async def tiered(self, name="orders", configs=FINAL, **fields):

@@ -2,12 +2,14 @@
 
 import asyncio
 import re
+import uuid
 
 import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.runtime.migration import MigrationContext
 from aquifer_core.errors import PreconditionError
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.recovery.positions import REBUILD_WRITER
 from aquifer_metadata.adapters.postgres.schema import check_schema, head_revision, migrate
 from aquifer_metadata.adapters.postgres.tables import metadata
 from aquifer_metadata.app import running_server
@@ -49,6 +51,28 @@ async def test_migrations_go_up_and_down_and_up_again(database_dsn: str) -> None
             assert set(metadata.tables) < await tables(database)
             await migrate(options, "base")
             assert await tables(database) == {"alembic_version"}
+
+
+@pytest.mark.parametrize(("hours_ago", "ends"), [(1, [(0, 40, 86_400_000)]), (25, [])])
+async def test_an_untiered_log_keeps_its_trash_after_a_recent_rebuild(
+    database_dsn, hours_ago, ends
+):
+    options, topic_id = DatabaseOptions(dsn=database_dsn, pool_size=2), f"'{uuid.uuid4()}'"
+    await migrate(options, "0051")
+    micros = f"(extract(epoch FROM now()) - {hours_ago} * 3600) * 1000000"
+    async with Database(options) as database:
+        for statement in (
+            f"INSERT INTO database_position VALUES ('{REBUILD_WRITER}', {micros}, 0)",
+            f"INSERT INTO partition_bounds VALUES ({topic_id}, 0, 40), ({topic_id}, 1, 40)",
+            "INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version)"
+            f" VALUES ({topic_id}, 1, 'tiered', 0, 1)",
+        ):
+            await execute(database, statement)
+
+        await migrate(options)
+
+        rows = await database.rows(text("SELECT partition, end_offset, keep_ms FROM trashed_end"))
+        assert rows == ends
 
 
 async def test_replicas_that_start_together_migrate_once(database_dsn: str, caplog) -> None:

@@ -13,13 +13,14 @@ from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.recovery.copied_fates import SqlKeptStartCopies
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, save_state
-from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates, key_of
 from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafkaClusters
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.trash.kept_starts import SqlKeptStarts
 from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
 from aquifer_metadata.domain.audit import DeclaredStart
 from aquifer_metadata.domain.kafka_clusters import LedPartition
+from aquifer_metadata.domain.recovery.ports import TrashedEnd
 from aquifer_metadata.domain.trash import TrashPolicy
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.kept_start_copies import KeptStartCopies
@@ -48,6 +49,7 @@ class Service:
 
     def __init__(self, database, signal, where, grace_ms, *, records=True):
         policy, clock = TrashPolicy(grace_ms=grace_ms), ShiftedClock()
+        self.database = database
         self.where, self.fates = where, Fates(database, policy, clock)
         given = {"clock": clock, "trace_id": str}
         self.log = PostgresRemoteLogMetadataManager(
@@ -73,6 +75,16 @@ class Service:
         await self.kafka.claim("c", [where.topic_id])
         led = LedPartition(where.topic_id, where.partition, where.topic, epoch, offset, ())
         await self.kafka.report("c", 1, [where.topic_id], b"", [led])
+
+    async def begin_without_segments(self):
+        """Gives the partition a name, as the row of its topic would."""
+        where, row = self.where, "INSERT INTO kept_start VALUES (:id, :partition, 0, '[]', :topic)"
+        values = {"id": to_uuid(where.topic_id), "partition": where.partition, "topic": where.topic}
+        await self.database.execute(text(row), values)
+
+    async def find_on_disks(self, offset):
+        starts = {key_of(self.where): offset}
+        await self.database.write(lambda each: self.fates.found_on_disks(each, starts))
 
     async def listed(self):
         [[records]] = [page async for page in self.starts.kept_records(self.where.topic)]
@@ -308,6 +320,43 @@ async def test_segments_keep_the_grace_period_of_the_time_when_tiering_ended(
     await later.declare(80)
 
     assert (await later.listed()).kept_start_offset == kept_start
+
+
+@pytest.mark.parametrize("way", ["declare", "report", "find_on_disks"])
+@pytest.mark.parametrize(("end_offset", "final"), [(50, [(50, 60)]), (100, [])])
+async def test_after_a_rebuild_an_untiered_deletion_spares_exactly_the_segments_in_the_trash(
+    service, age, way, end_offset, final
+):
+    """They keep their own grace period, although the cluster has none by now."""
+    now = service(0)
+    await now.database.execute(text("UPDATE cluster SET admission = 'admitted'"))
+    if way != "report":
+        await now.begin_without_segments()
+    deleted_ms = await now.database.scalar(text(f"SELECT {DATABASE_NOW_MS}")) - 20 * HOUR
+    end = TrashedEnd(partition=now.where, end_offset=end_offset, deleted_ms=deleted_ms, keep_ms=DAY)
+    await now.copies.record_trashed_ends([end])
+
+    await getattr(now, way)(60)
+
+    await now.delete(60)
+    listed = await now.listed()
+    assert listed.kept_start_offset == 0
+    assert [(each.start_offset, each.end_offset) for each in listed.final] == final
+    await age(4 * HOUR)
+    assert await now.deleted() == (60, 60)
+
+
+@pytest.mark.parametrize(("is_tiered", "kept_start"), [(False, 60), (True, 0)])
+async def test_a_rebuild_makes_a_deletion_that_only_the_disks_show_final_unless_it_was_tiered(
+    service, is_tiered, kept_start
+):
+    now = service(DAY)
+    await (now.tier(0, 99) if is_tiered else now.begin_without_segments())
+
+    await now.find_on_disks(60)
+
+    await now.delete(60)
+    assert await now.deleted() == (kept_start, 60)
 
 
 @pytest.mark.wide

@@ -1,7 +1,11 @@
 """Gives the metadata service what a rebuild needs besides segments and the cluster manifest."""
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import batched
 
+from aquifer.metadata.v1.cluster_recovery_service_pb2 import TrashedEnd
+from aquifer.storage.v1.segment_trash_service_pb2 import TrashedSegments
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import ErrorReason, PreconditionError
 
@@ -10,23 +14,46 @@ from aquifer_admin.recovery.rebuilding import Holdings
 from aquifer_admin.services.metadata import Metadata
 
 _LISTING_S = 24 * 3600.0
-_TOPICS_A_CALL = 1000
+_AT_A_CALL = 1000
+
+
+async def record_trashed_ends(clients: Clients) -> set[str]:
+    """Records where each partition's segments in the trash end, and returns the ids of their topics."""
+    totals = defaultdict(list)
+    for page in await clients.storage.list_trash.within(_LISTING_S)():
+        for entry in page.entries:
+            totals[entry.partition.topic_id, entry.partition.partition].append(entry)
+    for some in batched(map(_trashed_end, totals.values()), _AT_A_CALL, strict=False):
+        await clients.metadata.record_trashed_ends(ends=some)
+    return {topic_id for topic_id, _ in totals}
+
+
+def _trashed_end(totals: Sequence[TrashedSegments]) -> TrashedEnd:
+    """Merges a partition's totals, of which the trash has one for each reason."""
+    deleted_ms = max(each.last_deleted_ms for each in totals)
+    until_ms = max(
+        each.last_deleted_ms + each.kept_until_ms - each.first_deleted_ms for each in totals
+    )
+    return TrashedEnd(
+        partition=totals[0].partition,
+        end_offset=max(each.end_offset for each in totals) + 1,
+        deleted_ms=deleted_ms,
+        keep_ms=until_ms - deleted_ms,
+    )
 
 
 async def restore_kept_starts(
-    clients: Clients, cluster_id: str, deleted_ids: Iterable[str]
+    clients: Clients, cluster_id: str, trashed_ids: Iterable[str]
 ) -> None:
-    """Restores the fates of deleted records, also for topics of which only the trash has something."""
-    listed = await clients.storage.list_trash.within(_LISTING_S)()
-    stored_ids = (entry.partition.topic_id for page in listed for entry in page.entries)
-    trashed = sorted({*deleted_ids, *stored_ids})
+    """Restores the fates of deleted records, also for these topics, of which only the trash may have something."""
+    trashed = sorted(trashed_ids)
     async with clients.storage.get_kept_start_copies.within(_LISTING_S).open() as copies:
         async for copy in copies:
-            for first in range(0, len(trashed) or 1, _TOPICS_A_CALL):
+            for first in range(0, len(trashed) or 1, _AT_A_CALL):
                 await clients.metadata.restore_kept_starts(
                     page=copy.page,
                     is_own=copy.cluster_id == cluster_id,
-                    trashed_topic_ids=trashed[first : first + _TOPICS_A_CALL],
+                    trashed_topic_ids=trashed[first : first + _AT_A_CALL],
                 )
 
 

@@ -26,6 +26,7 @@ from aquifer_admin.recovery.cluster_restore import ClusterRestore, plan_own_rest
 from aquifer_admin.recovery.database import (
     complete_segment_rebuild,
     record_restored_topics,
+    record_trashed_ends,
     restore_kept_starts,
 )
 from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, rebuild_journal
@@ -206,6 +207,7 @@ async def apply(clients: Clients, planned: Plan, progress: Progress = unobserved
         await run.compare_segments(replaces_topic=False)
         # Segments first: a broker that starts with some of them missing would raise its log start offset.
         await run.add_segments()
+        await run.read_trash()
         await run.restore_cluster()
         await run.retry_refused_segments()
         await run.restore_fates()
@@ -230,6 +232,7 @@ class _Run:
         self._segments = spooled_plans()
         self._lacking: dict[PartitionKey, list[PlannedSegment]] = {}
         self._refused: Mapping[str, str] = {}
+        self._trashed_ids: set[str] = set()
         self._journal: RebuiltJournal | None = None
         self._findings: Sequence[Finding] = ()
         self._settled: Settled = {
@@ -265,6 +268,10 @@ class _Run:
         """Writes the missing segments to the database. A refused segment does not stop the others."""
         self._refused = await write_segments(self._metadata, self._segments, self._progress)
 
+    async def read_trash(self) -> None:
+        """Records what the trash has, before the cluster can make any deletion final."""
+        self._trashed_ids = await record_trashed_ends(self._clients)
+
     async def restore_cluster(self) -> None:
         """Restores topics, settings and group offsets, and makes this database the cluster's owner."""
         if self._restore is not None:
@@ -286,7 +293,7 @@ class _Run:
         """Restores until when deleted records are kept, and which of them were erased."""
         deleted = self._restore.result.trashed_topics if self._restore else ()
         state = await self._metadata.describe_recovery()
-        await restore_kept_starts(self._clients, state.cluster_id, deleted)
+        await restore_kept_starts(self._clients, state.cluster_id, {*deleted, *self._trashed_ids})
 
     async def complete_segments(self) -> None:
         """Lets Apache Kafka use the database again, once it has the segments of all topics."""

@@ -126,6 +126,9 @@ class Metadata(Peer):
         self.list_groups = Unary(self, stub.ListGroups, pb.ListGroupsRequest)
 
         recovery = ClusterRecoveryServiceStub(self.channel)
+        self.record_trashed_ends = Unary(
+            self, recovery.RecordTrashedEnds, recovery_pb.RecordTrashedEndsRequest
+        )
         self.restore_kept_starts = Unary(
             self, recovery.RestoreKeptStarts, recovery_pb.RestoreKeptStartsRequest
         )

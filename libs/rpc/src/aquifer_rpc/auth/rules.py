@@ -262,6 +262,7 @@ _SERVICES: Final = {
         "AppendRebuiltSegments": Rule(_OPERATOR, audited=True),
         "ExportKeptStarts": Rule(_MANAGER),
         "RestoreKeptStarts": Rule(_OPERATOR, audited=True),
+        "RecordTrashedEnds": Rule(_OPERATOR, audited=True),
         "ReportLocalLogs": Rule(_BROKER),
         "ReportLocalLogsInParts": Rule(_BROKER),
     },

@@ -56,6 +56,22 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         await self._kept_starts.restore(request.page, is_own=request.is_own, trashed=trashed)
         return pb.RestoreKeptStartsResponse()
 
+    async def RecordTrashedEnds(
+        self, request: pb.RecordTrashedEndsRequest, context: object
+    ) -> pb.RecordTrashedEndsResponse:
+        _check_count(len(request.ends), "partitions")
+        ends = [
+            ports.TrashedEnd(
+                partition=tip_from_pb(end.partition),
+                end_offset=end.end_offset,
+                deleted_ms=end.deleted_ms,
+                keep_ms=end.keep_ms,
+            )
+            for end in request.ends
+        ]
+        await self._kept_starts.record_trashed_ends(ends)
+        return pb.RecordTrashedEndsResponse()
+
     async def FindRecordedPartitions(
         self, request: pb.FindRecordedPartitionsRequest, context: object
     ) -> pb.FindRecordedPartitionsResponse:

@@ -117,6 +117,83 @@ class RestoreKeptStartsResponse(_message.Message):
 Global___RestoreKeptStartsResponse: _TypeAlias = RestoreKeptStartsResponse  # noqa: Y015
 
 @_typing.final
+class TrashedEnd(_message.Message):
+    """The segments that the trash has of one partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    DELETED_MS_FIELD_NUMBER: _builtins.int
+    KEEP_MS_FIELD_NUMBER: _builtins.int
+    end_offset: _builtins.int
+    """The offset after them."""
+    deleted_ms: _builtins.int
+    """When the last one was deleted."""
+    keep_ms: _builtins.int
+    """For how long they stay after that."""
+    @_builtins.property
+    def partition(self) -> _partition_pb2.TopicIdPartition:
+        """The partition."""
+
+    def __init__(
+        self,
+        *,
+        partition: _partition_pb2.TopicIdPartition | None = ...,
+        end_offset: _builtins.int = ...,
+        deleted_ms: _builtins.int = ...,
+        keep_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_ms", b"deleted_ms", "end_offset", b"end_offset", "keep_ms", b"keep_ms", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TrashedEnd: _TypeAlias = TrashedEnd  # noqa: Y015
+
+@_typing.final
+class RecordTrashedEndsRequest(_message.Message):
+    """Request to record where segments in the trash end."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ends(self) -> _containers.RepeatedCompositeFieldContainer[Global___TrashedEnd]:
+        """At most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        ends: _abc.Iterable[Global___TrashedEnd] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ends", b"ends"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordTrashedEndsRequest: _TypeAlias = RecordTrashedEndsRequest  # noqa: Y015
+
+@_typing.final
+class RecordTrashedEndsResponse(_message.Message):
+    """They are recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordTrashedEndsResponse: _TypeAlias = RecordTrashedEndsResponse  # noqa: Y015
+
+@_typing.final
 class DescribeRecoveryRequest(_message.Message):
     """Requests the state of recovery."""
 

@@ -99,6 +99,11 @@ class ClusterRecoveryServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsResponse.FromString,
                 _registered_method=True)
+        self.RecordTrashedEnds = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterRecoveryService/RecordTrashedEnds',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RecordTrashedEndsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RecordTrashedEndsResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterRecoveryServiceServicer:
@@ -232,6 +237,16 @@ class ClusterRecoveryServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RecordTrashedEnds(self, request, context):
+        """Records where the segments in the trash end, in place of the history that a rebuild has lost. A deletion while a topic is not
+        tiered is final, except for the records that these segments have. Idempotent.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -294,6 +309,11 @@ def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
                     servicer.RestoreKeptStarts,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsResponse.SerializeToString,
+            ),
+            'RecordTrashedEnds': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordTrashedEnds,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RecordTrashedEndsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RecordTrashedEndsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -625,6 +645,33 @@ class ClusterRecoveryService:
             '/aquifer.metadata.v1.ClusterRecoveryService/RestoreKeptStarts',
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordTrashedEnds(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/RecordTrashedEnds',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RecordTrashedEndsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RecordTrashedEndsResponse.FromString,
             options,
             channel_credentials,
             insecure,

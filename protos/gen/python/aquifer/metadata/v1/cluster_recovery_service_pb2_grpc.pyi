@@ -113,6 +113,12 @@ class ClusterRecoveryServiceStub:
     Errors:
     * `DATA_LOSS` (CHECKSUM_MISMATCH): the page is corrupt.
     """
+    RecordTrashedEnds: _grpc.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.RecordTrashedEndsRequest, _cluster_recovery_service_pb2.RecordTrashedEndsResponse]
+    """Records where the segments in the trash end, in place of the history that a rebuild has lost. A deletion while a topic is not
+    tiered is final, except for the records that these segments have. Idempotent.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
@@ -198,6 +204,12 @@ class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
 
     Errors:
     * `DATA_LOSS` (CHECKSUM_MISMATCH): the page is corrupt.
+    """
+    RecordTrashedEnds: _aio.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.RecordTrashedEndsRequest, _cluster_recovery_service_pb2.RecordTrashedEndsResponse]  # type: ignore[assignment]
+    """Records where the segments in the trash end, in place of the history that a rebuild has lost. A deletion while a topic is not
+    tiered is final, except for the records that these segments have. Idempotent.
+
+    Errors: none beyond the service's.
     """
 
 class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -353,6 +365,18 @@ class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `DATA_LOSS` (CHECKSUM_MISMATCH): the page is corrupt.
+        """
+
+    @_abc_1.abstractmethod
+    def RecordTrashedEnds(
+        self,
+        request: _cluster_recovery_service_pb2.RecordTrashedEndsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_recovery_service_pb2.RecordTrashedEndsResponse, _abc.Awaitable[_cluster_recovery_service_pb2.RecordTrashedEndsResponse]]:
+        """Records where the segments in the trash end, in place of the history that a rebuild has lost. A deletion while a topic is not
+        tiered is final, except for the records that these segments have. Idempotent.
+
+        Errors: none beyond the service's.
         """
 
 def add_ClusterRecoveryServiceServicer_to_server(servicer: ClusterRecoveryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

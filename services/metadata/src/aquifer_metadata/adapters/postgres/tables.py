@@ -354,6 +354,15 @@ kept_start = _table(
     Column("topic", Text),
 )
 
+# The fields of `TrashedEnd`, for the partitions of which a rebuild has found segments in the trash.
+trashed_end = _table(
+    "trashed_end",
+    *_partition_key(),
+    Column("end_offset", BigInteger, nullable=False),
+    Column("deleted_ms", BigInteger, nullable=False),
+    Column("keep_ms", BigInteger, nullable=False),
+)
+
 # The last restore of a topic to each name, and its last erasure, whose name is empty. `request` is a `TrashRequest`.
 trash_request = _table(
     "trash_request",

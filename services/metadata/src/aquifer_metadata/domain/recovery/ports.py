@@ -173,6 +173,16 @@ class RebuiltSegments(Protocol):
         """Records runs of segments as finished, and returns the indexes of those that it took."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrashedEnd:
+    """Where a partition's segments in the trash end; see the message of this name."""
+
+    partition: TopicIdPartition
+    end_offset: int
+    deleted_ms: int
+    keep_ms: int
+
+
 class KeptStartCopies(Protocol):
     """Exports and restores the fates of deleted records. Errors are those of `ClusterRecoveryService`."""
 
@@ -181,3 +191,6 @@ class KeptStartCopies(Protocol):
 
     async def restore(self, page: bytes, *, is_own: bool, trashed: Collection[KafkaUuid]) -> None:
         """Adds the fates in a page; see `RestoreKeptStartsRequest`."""
+
+    async def record_trashed_ends(self, ends: Sequence[TrashedEnd]) -> None:
+        """Replaces what is recorded of these partitions."""

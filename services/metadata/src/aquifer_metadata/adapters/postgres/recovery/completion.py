@@ -7,6 +7,7 @@ from typing import Any, Final
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.linked import is_being_copied
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import Row, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -21,6 +22,7 @@ from aquifer_metadata.adapters.postgres.recovery.journal import keep_only_logs_o
 from aquifer_metadata.adapters.postgres.recovery.restore import replace_topics
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState
 from aquifer_metadata.adapters.postgres.recovery.trash import revise_trash, trashed_topic_ids
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates, Key
 from aquifer_metadata.adapters.postgres.tables import cluster, recovery_report
 from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.recovery.reconciliation import (
@@ -93,7 +95,7 @@ WHERE topic_id = :topic_id AND partition = :partition AND highest_offset >= gap.
 """)
 
 
-async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
+async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fates) -> None:
     """Writes the recovered topics. Leaders are elected when the brokers register."""
     connection = changes.connection
     reports = [
@@ -142,6 +144,7 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
         if candidate.has_needless_copies:
             copied_ms = max(part.copied_ms for part in candidate.remote.values())
             await give_up(connection, to_uuid(candidate.topic_id), candidate.name, copied_ms)
+    await fates.found_on_disks(connection, _untiered_starts(evidence, topics))
     await changes.finish()
 
 
@@ -210,6 +213,19 @@ async def _resume_copies(connection: AsyncConnection, evidence: Sequence[TopicEv
     if tiered:
         await connection.execute(_RESUME_COPY_AT_GAP, tiered)
         await connection.execute(_RESUME_COPY_AT_LOSS, tiered)
+
+
+def _untiered_starts(
+    evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
+) -> dict[Key, int]:
+    """Returns the log starts that have risen, of the topics whose disks have the whole log."""
+    return {
+        (to_uuid(topic.topic_id), number): start_offset
+        for candidate, topic in zip(evidence, topics, strict=True)
+        if not is_true(topic.configs, REMOTE_STORAGE_ENABLE)
+        for number, holders in candidate.local.items()
+        if (start_offset := max((log.start_offset for log in holders.values()), default=0))
+    }
 
 
 def _fields(row: Row[*tuple[Any, ...]]) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """Carries `kept_start` through the bucket. The cluster manifest has only a summary, and none is written beside Apache Kafka."""
 
 import uuid
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Sequence
 from typing import Annotated, Any, Final
 
 from aquifer_core.errors import CorruptDataError, UnavailableError
@@ -14,6 +14,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.fates import Fates, Key, kept_start_of
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain.kept_start import KeptStart
+from aquifer_metadata.domain.recovery.ports import TrashedEnd
 
 _EXPORT: Final = text(f"""
 WITH page AS (
@@ -25,6 +26,10 @@ FROM cluster LEFT JOIN (SELECT topic_id, partition FROM page ORDER BY 1 DESC, 2 
 """)
 _NAME: Final = text("""
 INSERT INTO kept_start VALUES (:topic_id, :partition, 0, '[]', :topic) ON CONFLICT (topic_id, partition) DO UPDATE SET topic = excluded.topic
+""")
+_RECORD_END: Final = text("""
+INSERT INTO trashed_end VALUES (:topic_id, :partition, :end_offset, :deleted_ms, :keep_ms) ON CONFLICT (topic_id, partition)
+DO UPDATE SET (end_offset, deleted_ms, keep_ms) = (excluded.end_offset, excluded.deleted_ms, excluded.keep_ms)
 """)
 _Number = Annotated[int, Field(ge=0, lt=2**63)]
 
@@ -73,3 +78,17 @@ class SqlKeptStartCopies:
             return kept.completed_by(kept_start_of(copies[key].start_offset, copies[key].steps))
 
         await self._fates.change(copies, completed)
+
+    async def record_trashed_ends(self, ends: Sequence[TrashedEnd]) -> None:
+        rows = [
+            {
+                "topic_id": to_uuid(end.partition.topic_id),
+                "partition": end.partition.partition,
+                "end_offset": end.end_offset,
+                "deleted_ms": end.deleted_ms,
+                "keep_ms": end.keep_ms,
+            }
+            for end in ends
+        ]
+        if rows:
+            await self._database.write(lambda connection: connection.execute(_RECORD_END, rows))

@@ -14,10 +14,6 @@ _LAST_COPY: Final = text("""
 SELECT max(s.event_timestamp_ms) FROM remote_log_partition p JOIN remote_log_segment s USING (topic_id, partition)
 WHERE topic_id = :topic_id AND p.delete_state IS NULL
 """)
-# These rows tell `Fates` that the trash may have segments of the topic, in case tiering begins again.
-_WAS_TIERED: Final = text("""
-INSERT INTO kept_start SELECT :topic_id, generate_series(0, :partitions - 1), 0, '[]', :name ON CONFLICT DO NOTHING
-""")
 
 
 async def resume_deletions(connection: AsyncConnection, manifest: ClusterManifest) -> None:
@@ -35,9 +31,6 @@ async def resume_deletions(connection: AsyncConnection, manifest: ClusterManifes
             topic.configs[REMOTE_STORAGE_ENABLE] = "true"
         elif copied_ms is not None:
             await give_up(connection, topic.topic_id, topic.name, given_up_ms)
-        else:
-            named = {"topic_id": topic.topic_id, "name": topic.name}
-            await connection.execute(_WAS_TIERED, named | {"partitions": len(topic.partitions)})
 
 
 async def give_up(

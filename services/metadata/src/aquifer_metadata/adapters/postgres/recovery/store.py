@@ -37,6 +37,7 @@ from aquifer_metadata.adapters.postgres.recovery.manifest_cache import ManifestC
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.adapters.postgres.tables import read_wal_files
 from aquifer_metadata.domain.recovery import ports
 from aquifer_metadata.domain.rollback import OUTDATED
@@ -59,12 +60,14 @@ class SqlRecoveryStore:
         self,
         database: Database,
         signal: ChangeSignal,
+        fates: Fates,
         *,
         max_partitions: int,
         has_grace: bool = True,
     ) -> None:
         self._database = database
         self._signal = signal
+        self._fates = fates
         self._max_partitions = max_partitions
         self._has_grace = has_grace
         self._cache = ManifestCache()
@@ -186,7 +189,7 @@ class SqlRecoveryStore:
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             if await store_part(connection, part):
-                await _arrived(changes, await load_state(connection), AWAITED_JOURNAL)
+                await self._arrived(changes, await load_state(connection), AWAITED_JOURNAL)
 
         await self._database.write(work)
         self._signal.changed(CLUSTER)
@@ -255,16 +258,17 @@ class SqlRecoveryStore:
             .values(broker_id=report.broker_id, **values)
             .on_conflict_do_update(index_elements=["broker_id"], set_=values)
         )
-        await _arrived(changes, state, report.broker_id)
+        await self._arrived(changes, state, report.broker_id)
 
-
-async def _arrived(changes: ClusterTransaction, state: RecoveryState, awaited: int) -> None:
-    state.awaited_brokers = [
-        broker_id for broker_id in state.awaited_brokers if broker_id != awaited
-    ]
-    if not state.awaited_brokers:
-        await complete(changes, state)
-    await save_state(changes.connection, state)
+    async def _arrived(
+        self, changes: ClusterTransaction, state: RecoveryState, awaited: int
+    ) -> None:
+        state.awaited_brokers = [
+            broker_id for broker_id in state.awaited_brokers if broker_id != awaited
+        ]
+        if not state.awaited_brokers:
+            await complete(changes, state, self._fates)
+        await save_state(changes.connection, state)
 
 
 def _check_cluster_id(changes: ClusterTransaction, report: ports.LogReport) -> None:

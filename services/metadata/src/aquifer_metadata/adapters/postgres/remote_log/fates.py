@@ -6,22 +6,21 @@ about, so the stored kept start does not pass the confirmed one.
 
 import json
 import uuid
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from aquifer_core.cluster_metadata.trash import REBUILT
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import Row, text
+from sqlalchemy import Row, TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
-from aquifer_metadata.adapters.postgres.recovery.positions import REBUILD_WRITER
+from aquifer_metadata.adapters.postgres.remote_log import untiered
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain.audit import DeclaredStart
 from aquifer_metadata.domain.kept_start import KeptStart, Step
@@ -37,7 +36,7 @@ _IS_UNRECORDED: Final = f"{CONFIRMED} > coalesce((k.steps -> -1 ->> 1)::bigint, 
 # Stored by 0.6.0: no record of a deletion without a trash, which the history dates all the same.
 FATE_COLUMNS: Final = f"""q.topic_id, q.partition, coalesce(p.topic, a.topic, t.name, k.topic) AS topic, t.configs, k.start_offset, k.steps,
   {_REPORTED} AS reported_offset, {CONFIRMED} AS confirmed_offset,
-  p.earliest_log_offset, p.untiered_grace_ms, p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
+  p.earliest_log_offset, p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
   {DATABASE_NOW_MS} AS now_ms, CASE WHEN {_IS_UNRECORDED} THEN (
     SELECT max(timestamp_ms) FROM remote_log_segment_event x
     WHERE (x.topic_id, x.partition, x.earliest_log_offset) = (q.topic_id, q.partition, {CONFIRMED})) END AS moved_ms"""
@@ -45,16 +44,13 @@ FATE_JOINS: Final = f"""LEFT JOIN remote_log_partition p USING (topic_id, partit
 LEFT JOIN kafka_partition a USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
 LEFT JOIN {HOSTED} t USING (topic_id)"""
 """With `FATE_COLUMNS`, gives the rows that `Fates` takes, for the partitions `q`."""
-_GIVEN: Final = (
-    "unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) q (topic_id, partition)"
-)
 _LOCKS: Final = [
     text(
-        f"SELECT FROM {table} x JOIN {_GIVEN} USING (topic_id, partition) ORDER BY x.topic_id, x.partition FOR UPDATE OF x"
+        f"SELECT FROM {table} x JOIN {untiered.GIVEN} USING (topic_id, partition) ORDER BY x.topic_id, x.partition FOR UPDATE OF x"
     )
     for table in ("remote_log_partition", "kept_start")
 ]
-_READ: Final = text(f"SELECT {FATE_COLUMNS} FROM {_GIVEN} {FATE_JOINS}")
+_READ: Final = text(f"SELECT {FATE_COLUMNS} FROM {untiered.GIVEN} {FATE_JOINS}")
 _SAVE: Final = text("""
 INSERT INTO kept_start SELECT * FROM jsonb_populate_recordset(NULL::kept_start, CAST(:rows AS jsonb))
 ON CONFLICT (topic_id, partition) DO UPDATE SET (start_offset, steps, topic) = (excluded.start_offset, excluded.steps, excluded.topic)
@@ -69,42 +65,6 @@ _UNRECORDED: Final = text(f"""
 SELECT topic_id, partition FROM (SELECT topic_id, partition FROM remote_log_partition) q {FATE_JOINS}
 WHERE {_IS_UNRECORDED} AND NOT {DELETION_SUSPENDED} LIMIT 500
 """)
-_OWN: Final = "(x.topic_id, x.partition) = (q.topic_id, q.partition)"
-# An erasure or a restore waits until the segments have arrived in the trash, and then takes them out of it.
-_IS_TAKEN: Final = "EXISTS (SELECT FROM trash_request r WHERE r.topic_id = q.topic_id AND r.updated_ms >= gone_ms) AS is_taken"
-IS_FAILED_COPY: Final = f"e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE '{REBUILT} %'"
-"""Whether the event `e`, which starts a segment's deletion, gives up a copy. Such a segment skips the trash."""
-_GONE_OFFSET: Final = f"""coalesce(max((gone_segment ->> 'end_offset')::bigint + 1) FILTER (WHERE gone_segment IS NOT NULL AND NOT EXISTS (
-    SELECT FROM remote_log_segment_event e
-    WHERE e.segment_id = x.segment_id AND e.to_state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND {IS_FAILED_COPY})), 0)"""
-# Partitions whose tiering is switched off. Once their segments are deleted, only the history says where those have ended.
-_SWITCHED_OFF: Final = text(f"""
-SELECT q.*, gone_ms, {_IS_TAKEN}, greatest(gone_offset, (SELECT max(highest_offset) + 1 FROM remote_log_epoch x WHERE {_OWN})) AS tiered_offset
-FROM (SELECT topic_id, partition FROM {_GIVEN} JOIN remote_log_partition USING (topic_id, partition) WHERE delete_state IS NOT NULL) q, LATERAL (
-  SELECT {_GONE_OFFSET} AS gone_offset, max(timestamp_ms) FILTER (WHERE NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN})) AS gone_ms
-  FROM remote_log_segment_event x WHERE {_OWN} AND segment_id IS NOT NULL) gone
-""")
-# The segments of an earlier time of tiering are in the trash on their own terms. A purge's events, in version 0, do not say where they ended.
-_UNTIERED: Final = f"""
-SELECT q.*, gone.*, {_IS_TAKEN}, (SELECT {DATABASE_NOW_MS} - number / 1000 FROM database_position WHERE writer = '{REBUILD_WRITER}') AS rebuilt_for_ms
-FROM ({{logs}}) q, LATERAL (
-  SELECT {_GONE_OFFSET} AS tiered_offset, max(timestamp_ms) AS gone_ms
-  FROM remote_log_segment_event x WHERE {_OWN} AND segment_id IS NOT NULL HAVING coalesce(min(version), 1) > 0) gone
-WHERE start_offset > tiered_offset OR is_exact
-"""
-# Switching tiering off has raised this bound to the end of the segments, so it is the log start only above them.
-_OF_NODES: Final = f"""
-SELECT topic_id, partition, start_offset, false AS is_exact FROM partition_bounds q WHERE topic_id = :topic_id AND (
-  NOT EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN}) OR EXISTS (SELECT FROM remote_log_segment_event x WHERE {_OWN} AND gone_segment IS NOT NULL))"""
-# An empty or outdated database lacks what Apache Kafka has copied.
-_IS_COMPLETE: Final = f"(SELECT admission = 'admitted' FROM cluster) AND NOT {DELETION_SUSPENDED}"
-_OF_REPORT: Final = f"""
-SELECT topic_id, partition, log_start_offset AS start_offset, true AS is_exact FROM {_GIVEN} JOIN kafka_partition USING (topic_id, partition)
-WHERE {_IS_COMPLETE} AND NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN})"""
-_OF_COPY: Final = f"""
-SELECT topic_id, partition, CAST(:offset AS bigint) AS start_offset, true AS is_exact FROM {_GIVEN} JOIN kafka_topic USING (topic_id)
-WHERE {_IS_COMPLETE} AND NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN} OFFSET 1)
-  AND NOT EXISTS (SELECT FROM kafka_broker WHERE broker_id = :broker_id AND q.topic_id = ANY (topic_ids))"""
 
 
 def kept_start_of(offset: int | None, steps: Sequence[Sequence[Any]] | None) -> KeptStart:
@@ -150,12 +110,11 @@ class Fates:
         Those of a topic that has never been tiered are only in its bounds, until `tiering_begins`.
         """
         offsets = {(to_uuid(each.topic_id), each.partition): each.offset for each in sorted(starts)}
-        found = await self._database.rows(_SWITCHED_OFF, _given(offsets))
-        switched_off = {(log.topic_id, log.partition): log for log in found}
+        switched_off = _by_key(await self._database.rows(untiered.OF_DECLARATIONS, _given(offsets)))
 
         def declared(key: Key, row: Row[Any]) -> KeptStart:
             kept = self.current(row)
-            if key in switched_off and not row.is_tiered:
+            if key in switched_off and _is_off(row):
                 return self._after_untiered_rise(kept, row, switched_off[key], offsets[key])
             if not row.is_tiered or offsets[key] <= row.confirmed_offset:
                 return kept
@@ -165,9 +124,22 @@ class Fates:
 
         await self.change(offsets, declared)
 
+    async def found_on_disks(self, connection: AsyncConnection, starts: Mapping[Key, int]) -> None:
+        """Records the deletions of untiered topics whose declarations a rebuild has lost, given the log starts that brokers report."""
+        values = _given(starts) | {"offsets": list(starts.values())}
+        logs = _by_key(await connection.execute(untiered.OF_DISKS, values))
+
+        def found(key: Key, row: Row[Any]) -> KeptStart:
+            kept = kept_start_of(row.start_offset, row.steps)
+            if not _is_off(row):
+                return kept
+            return self._after_untiered_rise(kept, row, logs[key], starts[key])
+
+        await self._change(connection, logs, found)
+
     async def tiering_begins(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
         """Records that the deletions while a topic was not tiered were final, because its first segments can have those records."""
-        await self._record_final(connection, _OF_NODES, {"topic_id": topic_id})
+        await self._record_final(connection, untiered.OF_BOUNDS, {"topic_id": topic_id})
 
     async def tiering_ends(
         self,
@@ -189,27 +161,24 @@ class Fates:
 
     async def kafka_tiering_begins(self, connection: AsyncConnection, keys: Sequence[Key]) -> None:
         """The same for partitions that a broker of Apache Kafka has begun to report. Call it before `log_starts_moved`."""
-        await self._record_final(connection, _OF_REPORT, _given(keys))
+        await self._record_final(connection, untiered.OF_KAFKA_REPORT, _given(keys))
 
     async def copy_begins_below(self, segment: RemoteLogSegmentMetadata, log_start: int) -> None:
         """The same if Apache Kafka's first copy has overtaken that report, given the log start that the copy has seen."""
         values = _given([key_of(segment.topic_id_partition)])
         values |= {"offset": log_start, "broker_id": segment.broker_id}
-        await self._database.write(lambda each: self._record_final(each, _OF_COPY, values))
+        await self._database.write(
+            lambda each: self._record_final(each, untiered.OF_KAFKA_COPY, values)
+        )
 
     async def _record_final(
-        self, connection: AsyncConnection, query: str, values: Mapping[str, object]
+        self, connection: AsyncConnection, query: TextClause, values: Mapping[str, object]
     ) -> None:
-        found = await connection.execute(text(_UNTIERED.format(logs=query)), values)
-        logs = {(log.topic_id, log.partition): log for log in found}
+        logs = _by_key(await connection.execute(query, values))
 
         def final(key: Key, row: Row[Any]) -> KeptStart:
-            log, kept = logs[key], kept_start_of(row.start_offset, row.steps)
-            # A rebuild forgets where the segments of an earlier time of tiering have ended.
-            is_rebuilt = log.rebuilt_for_ms is not None and log.rebuilt_for_ms < self.grace_ms(row)
-            if is_rebuilt and (row.configs is None or row.steps is not None or log.tiered_offset):
-                return kept
-            return self._after_untiered_rise(kept, row, log, log.start_offset)
+            kept = kept_start_of(row.start_offset, row.steps)
+            return self._after_untiered_rise(kept, row, logs[key], logs[key].start_offset)
 
         await self._change(connection, logs, final)
 
@@ -271,7 +240,7 @@ class Fates:
                 None,
                 min(after, earlier.tiered_offset),
                 earlier.gone_ms,
-                grace_ms=row.untiered_grace_ms,
+                grace_ms=earlier.grace_ms,
             )
         # Without a time, it counts only as far as the leader confirms it.
         return kept.after_rise(None, after, 0, 0)
@@ -306,6 +275,15 @@ class Fates:
 
 def _given(keys: Collection[Key]) -> dict[str, object]:
     return {"topic_ids": [key[0] for key in keys], "partitions": [key[1] for key in keys]}
+
+
+def _by_key(logs: Iterable[Row[Any]]) -> dict[Key, Row[Any]]:
+    return {(log.topic_id, log.partition): log for log in logs}
+
+
+def _is_off(row: Row[Any]) -> bool:
+    """Whether a partition is not tiered. The setting shows that tiering has begun before a leader does."""
+    return not (row.is_tiered or is_true(row.configs or {}, REMOTE_STORAGE_ENABLE))
 
 
 def is_being_confirmed(row: Row[Any]) -> bool:

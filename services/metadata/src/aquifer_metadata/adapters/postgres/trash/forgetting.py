@@ -83,7 +83,7 @@ DELETE FROM cluster_change WHERE version <= (
 _LAST_ROWS: Final = (
     *(tables.remote_log_partition, tables.remote_log_epoch, tables.remote_log_segment_event),
     *(tables.offset_gap, tables.partition_bounds, tables.conversion_report, tables.task_pause),
-    *(tables.kafka_topic, tables.kafka_partition, tables.kept_start),
+    *(tables.kafka_topic, tables.kafka_partition, tables.kept_start, tables.trashed_end),
 )
 
 
