@@ -3,6 +3,7 @@
 import pytest
 from aquifer_core.errors import PreconditionError, RemoteResourceNotFoundError, UnavailableError
 from aquifer_core.runtime import patience
+from aquifer_metadata.adapters.postgres.remote_log import fates
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.ports import Surcharge
 from fixtures.broker.node import bootstrap
@@ -190,6 +191,61 @@ async def test_a_restore_waits_for_the_segments_of_disabled_tiering(cluster, mon
     await cluster.json("aquifer trash restore tiered --as back")
 
     await cluster.assert_serves("back", range(20))
+
+
+async def _delete_while_untiered(cluster, offset):
+    """Leaves offsets 0-9 in the trash and 0-19 on the disk, and deletes those below an offset."""
+    await cluster.create("t", "--tiered")
+    await cluster.tier("t")
+    await cluster.write("t")
+    await cluster.json(f"aquifer topics alter t {DISABLE}")
+    await cluster.until_trashed("t", 10)
+    await cluster.delete_records("t", offset)
+
+
+async def _tier_again(cluster):
+    alter = "aquifer topics alter t --set remote.storage.enable=true"
+    await eventually(lambda: cluster.json(alter), interval_s=0.2)
+    await cluster.tier("t")
+
+
+async def _rebuild_from_the_manifest(cluster, offset):
+    """The bucket's copy of the kept starts lags behind the manifest's summary."""
+    await cluster.wait_for_manifest(
+        lambda found: any(each["steps"][-1][1] == offset for each in found["kept_starts"])
+    )
+    await cluster.stop_all()
+    await cluster.lose_database()
+    await cluster.json(REBUILD)
+    await cluster.start(1)
+
+
+async def test_an_untiered_deletion_stays_final_through_a_rebuild(cluster):
+    await _delete_while_untiered(cluster, 15)
+    await _rebuild_from_the_manifest(cluster, 15)
+
+    await _tier_again(cluster)
+
+    await assert_restores(cluster, "t", range(10))
+    await cluster.assert_serves("t", range(15, 30))
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("name", ["t", ""])
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+async def test_records_that_were_erased_while_untiered_do_not_return_from_the_disk(
+    cluster, monkeypatch, name, is_rebuilt
+):
+    monkeypatch.setattr(fates, "_CONFIRMATION_MS", 0)
+    await _delete_while_untiered(cluster, 5)
+    if is_rebuilt:
+        await _rebuild_from_the_manifest(cluster, 5)
+
+    await cluster.json(f"aquifer trash empty {name} --yes")
+
+    await _tier_again(cluster)
+    await cluster.delete_records("t", 8)
+    await assert_restores(cluster, "t", range(5, 8))
 
 
 @pytest.mark.wide

@@ -52,11 +52,24 @@ def _untiered_deletions():
         ("tiered", "delete_records", "disable_tiering"),
         ("tiered", "tier_and_keep", "disable_tiering"),
     )
-    deletions = (("delete_records", None, None), (None, None, "delete_records"), (None,) * 3)
+    steps = (
+        ("delete_records", None, None, None),
+        (None, None, None, "delete_records"),
+        ("delete_records", "empty_trash", None, None),
+        ("delete_records", None, None, "empty_trash"),
+        (None,) * 4,
+    )
     scripts = [
         (*first, None, *some, "enable_tiering")
-        for first, some in itertools.product(beginnings, deletions)
+        for first, some in itertools.product(beginnings, steps)
     ]
-    for wait, outage in itertools.product(("minutes_pass", "day_passes"), ((), ("stop_metadata",))):
-        rounds = [(), (), (wait,), outage, ("lose_database",), (), ()]
+    # The bucket gets a deletion with the cluster manifest, and up to 30 s later with the kept starts.
+    for wait, during, after, loss in (
+        (("minutes_pass",) * 3, (), (), ()),
+        (("minutes_pass",) * 3, (), ("minutes_pass",), ("lose_database",)),
+        (("minutes_pass",), ("stop_metadata",), (), ("lose_database",)),
+        (("day_passes",), (), ("minutes_pass",), ("lose_database",)),
+        (("day_passes",), ("stop_metadata",), (), ("lose_database",)),
+    ):
+        rounds = [(), (), wait, during, after, loss, (), ()]
         yield Plan(layout="disks", scripts=scripts, events=rounds)

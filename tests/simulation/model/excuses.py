@@ -288,7 +288,12 @@ def erasure_confirmed(log: Log, had: Mapping[Record, frozenset[Copy]]) -> None:
     for record in log.records:
         if (deletion := record.excused.deletion) and deletion.gone_s is not None:
             deletion.final_s = min(deletion.final_s, time.time())
-            copies = _in_use(had.get(record, frozenset()))
+            copies = had.get(record, frozenset())
+            # Once tiering begins again, a record on a disk is copied with the live ones of its segment.
+            if log.excused.policies[0].is_copied or all(
+                e.medium is not Medium.DISK for e in copies
+            ):
+                copies = _in_use(copies)
             deletion.is_erased |= bool(copies) and all(each.is_trashed for each in copies)
 
 

@@ -144,6 +144,12 @@ async def read_trash(session: Session, name: str = "") -> Trash:
     segments = [_segments(entry, own, kept) for page in pages for entry in page.entries]
     segments += (_in_place(each) for each in starts if each.count(each.offsets))
     segments.sort(key=lambda row: (row.topic, row.topic_id, row.partition, row.start_offset))
+    if not name:
+        # Their disks can have deleted records too, which must not outlast an erasure and be tiered later.
+        switched_off = {row.topic for row in segments if row.reason == TrashReason.TIERING_DISABLED}
+        for topic in sorted(switched_off):
+            named = await read_starts(session, snapshot, topic)
+            starts += (e for e in named if (str(e.where.topic_id), e.where.partition) not in kept)
     return Trash(state=state, topics=topics, segments=segments, starts=starts)
 
 

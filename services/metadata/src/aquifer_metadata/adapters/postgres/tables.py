@@ -345,7 +345,7 @@ deleted_topic = _table(
     Column("restored_from", Uuid),
 )
 
-# The fields of `KeptStart`, for the partitions whose log start has risen. A row from a manifest has no topic. Stored by 0.6.0: none has.
+# The fields of `KeptStart`, for the partitions whose log start has risen. Stored by 0.7.0: a row from a manifest has no topic. Stored by 0.6.0: none has.
 kept_start = _table(
     "kept_start",
     *_partition_key(),

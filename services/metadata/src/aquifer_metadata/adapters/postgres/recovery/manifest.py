@@ -295,11 +295,13 @@ SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {SAVED_PARTITIONS} EL
   group_offsets, share_states, deleted_ms, kept_until_ms, restored_from
 FROM deleted_topic t WHERE {{condition}} ORDER BY topic_id
 """
-# To bound the manifest, one step with the latest end stands for all. The storage service's copy has each of them.
+_GRACE_OF: Final = "greatest(0, ({0} ->> 4)::bigint - ({0} ->> 3)::bigint)"
+# To bound the manifest, the last of successive steps with one grace period stands for them. The storage service's copy has each step.
 _KEPT_STARTS: Final = f"""
-SELECT topic_id, partition, start_offset,
-  CASE WHEN steps = '[]' THEN steps ELSE jsonb_build_array(jsonb_build_array(NULL, steps -> -1 -> 1, steps -> 0 -> 2, steps -> -1 -> 3,
-    (SELECT max((step ->> 4)::bigint) FROM jsonb_array_elements(steps) step))) END AS steps
+SELECT topic_id, partition, start_offset, (
+  SELECT coalesce(jsonb_agg(jsonb_build_array(NULL, step -> 1, steps -> 0 -> 2, step -> 3, step -> 4) ORDER BY number), '[]')
+  FROM jsonb_array_elements(steps) WITH ORDINALITY s (step, number)
+  WHERE number = jsonb_array_length(steps) OR {_GRACE_OF.format("step")} <> {_GRACE_OF.format("steps -> number::int")}) AS steps
 FROM kept_start JOIN {HOSTED} t USING (topic_id)
 WHERE (start_offset > 0 OR steps <> '[]') AND {{condition}} ORDER BY topic_id, partition
 """

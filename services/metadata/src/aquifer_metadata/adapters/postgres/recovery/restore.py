@@ -267,9 +267,12 @@ async def _copy_tables(
 
 
 async def _restore_bounds(connection: AsyncConnection, manifest: ClusterManifest) -> None:
+    names = {topic.topic_id: topic.name for topic in manifest.topics}
+    names |= {kept.topic_id: kept.name for kept in manifest.trash}
+    starts = [dict(start, topic=names.get(start.topic_id)) for start in manifest.kept_starts]
     for table, rows in (
         (tables.partition_bounds, [dict(bound) for bound in manifest.bounds]),
-        (tables.kept_start, [start.model_dump() for start in manifest.kept_starts]),
+        (tables.kept_start, starts),
     ):
         await connection.execute(delete(table))
         if rows:

@@ -119,7 +119,7 @@ class SqlKeptStarts:
             tiered_offset=row.tiered_offset if row.is_tiered else max(start, kept.offset),
             size_bytes=row.size_bytes,
             first_deleted_ms=kept.steps[0].first_ms if kept.steps else row.now_ms,
-            last_deleted_ms=kept.steps[-1].last_ms if kept.steps else row.now_ms,
+            last_deleted_ms=max((step.last_ms for step in kept.steps), default=row.now_ms),
             kept_until_ms=until_ms if has_trash else 0,
             deleting_offset=row.deleting_offset,
             final=(MissingOffsets(start_offset=each.start, end_offset=each.stop) for each in final),
