@@ -462,7 +462,7 @@ def kafka_lost(log: Log, survey: Survey) -> None:
 
 def topic_seen(log: Log, policy: Policy, survey: Survey, *, is_whole: bool) -> None:
     """Notes a topic's settings. Call it before the log gets its new reading."""
-    excused = log.excused
+    excused, log.read_s = log.excused, time.monotonic()
     if not log.is_live:
         log.appeared_s = calm.now_s
         excused.may_expire = not log.topic
@@ -538,6 +538,11 @@ def loss_accepted(log: Log, survey: Survey) -> None:
     for record, copies in survey(log).items():
         if sum(each.medium is Medium.DISK for each in copies) == replicas.get(record.partition):
             record.excused.lost_copies = frozenset()
+
+
+def auditable(log: Log) -> list[Record]:
+    """Returns the records that an audit sees now. The last reading may have some that a disaster has destroyed since."""
+    return [each for each in log.readable() if each.excused.lost_s <= log.read_s]
 
 
 def audited(records: Iterable[Record]) -> None:

@@ -188,6 +188,7 @@ class Log:
         origin: The log whose deleted segments it was made of.
         appeared_s: When it was created or last restored, by the calm clock.
         seen_s: When it was last seen to exist.
+        read_s: The same by the monotonic clock, which dates disasters.
         promised_s: A command has said that the trash keeps it until then.
     """
 
@@ -201,6 +202,7 @@ class Log:
     has_lost_records: bool = False
     appeared_s: float = math.inf
     seen_s: float = 0
+    read_s: float = 0
     promised_s: float = 0
     excused: LogExcuses = field(default_factory=LogExcuses)
 

@@ -80,8 +80,8 @@ class Operator:
 
     async def _attend(self):
         await asyncio.sleep(0.5)
-        logs = [log for log in self._site.logs if log.is_live]
-        stored = [each for log in logs if not log.excused.may_be_deleted for each in log.readable()]
+        logs = [log for log in self._site.logs if log.is_live and not log.excused.may_be_deleted]
+        stored = [each for log in logs for each in excuses.auditable(log)]
         outcome = await self._site.aquifer("status", "--json")
         if not self._site.is_impaired:
             excuses.audited(stored)

@@ -159,6 +159,18 @@ def test_a_loss_needs_a_finding_about_its_partition(code, severity, partitions, 
     assert rules.unnoticed(log, log.records, dict.fromkeys(named, 0.001)), "an earlier finding"
 
 
+def test_an_audit_does_not_see_what_was_destroyed_since_the_last_reading(wait):
+    log = log_with([(0, A), (1, B)])
+    assert excuses.auditable(log) == log.records
+    wait(1)
+
+    destroy(log, [WAL], [WAL])
+
+    assert not excuses.auditable(log)
+    excuses.topic_seen(log, TIERED, survey_of(), is_whole=True)
+    assert excuses.auditable(log) == log.records, "a cache still serves them"
+
+
 @pytest.mark.parametrize(("age_s", "found"), [(0, []), (60, ["a record has moved"])])
 def test_a_rebuild_may_move_only_the_last_records(age_s, found):
     log = log_with([(0, A), (2, B)])
