@@ -20,7 +20,7 @@ from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_N
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
-from aquifer_metadata.adapters.postgres.remote_log import untiered
+from aquifer_metadata.adapters.postgres.trash import untiered
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain.audit import DeclaredStart
 from aquifer_metadata.domain.kept_start import KeptStart, Step

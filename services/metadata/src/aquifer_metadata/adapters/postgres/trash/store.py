@@ -41,9 +41,9 @@ from aquifer_metadata.adapters.postgres.recovery.state import (
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.fates import FATE_COLUMNS, FATE_JOINS, Fates
 from aquifer_metadata.adapters.postgres.remote_log.rows import segment_uuid
-from aquifer_metadata.adapters.postgres.remote_log.untiered import IS_FAILED_COPY
 from aquifer_metadata.adapters.postgres.trash import restoring
 from aquifer_metadata.adapters.postgres.trash.kept_starts import uncompacted_for_ms
+from aquifer_metadata.adapters.postgres.trash.untiered import IS_FAILED_COPY
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain import trash
 from aquifer_metadata.domain.trash import DeletedSegment, TrashPolicy
