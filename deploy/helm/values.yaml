@@ -13,6 +13,8 @@ database:
   existingSecret: ""
   secretKey: dsn
   dsn: ""
+  # States that a managed database loses no commit with its machine; see docs/install/postgresql.md.
+  durable: false
 
 # The object store: set exactly one of s3.endpoint, gcs.bucket and azure.account.
 s3:

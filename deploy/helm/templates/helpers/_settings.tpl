@@ -119,6 +119,9 @@ DATABASE__DSN:
 {{- define "aquifer.settings.metadata" -}}
 {{ include "aquifer.dsn" (list . "metadata") }}
 DATABASE__AUTO_MIGRATE: {{ not .Values.migration.enabled }}
+{{- if .Values.database.durable }}
+DATABASE__DURABLE: true
+{{- end }}
 {{- end }}
 
 {{- define "aquifer.settings.manager" -}}

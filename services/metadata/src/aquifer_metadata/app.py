@@ -87,6 +87,7 @@ from aquifer_metadata.adapters.postgres.coordination.transaction_log import SqlT
 from aquifer_metadata.adapters.postgres.engine.change_marks import PRUNE_INTERVAL_S, MarkPruner
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.durability import POLL_INTERVAL_S, Durability
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
 from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
 from aquifer_metadata.adapters.postgres.journal.release import LogRelease
@@ -189,6 +190,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         signal = await stack.enter_async_context(ChangeSignal(database))
         positions = SqlPositionStore(database.reserved)
         detector = RollbackDetector(positions, SystemClock())
+        durability = Durability(database, is_stated=settings.database.durable)
         levels = LevelKeeper(SqlLevelStore(database))
         await levels.start()
         attendance = Attendance(SqlRosterStore(database), SystemClock())
@@ -204,7 +206,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         )
         server.add(
             add_DatabaseServiceServicer_to_server,
-            DatabaseServicer(detector, positions, partial(_watch_refusal, server)),
+            DatabaseServicer(
+                detector, positions, durability.report, partial(_watch_refusal, server)
+            ),
         )
         for loop in (
             SupervisedLoop(
@@ -213,6 +217,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
                 interval_s=1.0,
                 backoff_max_s=2.0,
                 run_deadline_s=options.statement_timeout_ms / 1000,
+            ),
+            SupervisedLoop(
+                "standby detection", durability.poll, interval_s=POLL_INTERVAL_S, backoff_max_s=2.0
             ),
             *_serve_cluster(settings, server, database, signal),
             *_serve_remote_logs(settings, server, database, signal),
@@ -240,7 +247,7 @@ def database_options(settings: MetadataSettings) -> DatabaseOptions:
     return DatabaseOptions(
         dsn=database.dsn.get_secret_value(),
         reserved_connections=_RESERVED_CONNECTIONS,
-        **database.model_dump(exclude={"auto_migrate", "dsn"}),
+        **database.model_dump(exclude={"auto_migrate", "dsn", "durable"}),
     )
 
 

@@ -14,6 +14,8 @@ class DatabaseSettings(Group):
 
     dsn: SecretStr = SecretStr("postgresql://aquifer@127.0.0.1:5432/aquifer")
     """A libpq connection string, as a postgresql:// URL or as key=value pairs. Beyond loopback, `sslmode` defaults to `require`."""
+    durable: bool = False
+    """States that the database loses no commit with its machine, for a managed service whose replication is hidden. Acknowledgements then never wait for the bucket."""
     pooling: Literal["auto", "session", "transaction"] = "auto"
     """Use `transaction` behind a transaction pooler, otherwise `session`. `auto` detects a pooler."""
     pool_size: PositiveInt = 16

@@ -135,4 +135,4 @@ async def test_status_warns_of_asynchronous_standbys_without_special_rights(serv
             server.dsn, replication="true", application_name="streaming"
         ):
             [warning] = await eventually(standby_warnings)
-        assert "asynchronous standbys ['disconnected', 'streaming']" in warning
+        assert "asynchronous standbys (disconnected, streaming)" in warning

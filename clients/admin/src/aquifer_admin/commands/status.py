@@ -153,6 +153,7 @@ async def status(session: Session) -> Report:
         "services": [_service_document(row, health.roster) for row in health.services],
         "replicas": list(map(_replica_document, health.roster.replicas)),
         "cluster_level": health.roster.level and asdict(health.roster.level),
+        "durability": health.durability and asdict(health.durability),
         "brokers": None if health.brokers is None else brokers,
         "kafka_clusters": [await _cluster_document(view) for view in health.kafka_clusters],
         "coordinators": [
@@ -171,8 +172,14 @@ async def status(session: Session) -> Report:
     verdict = "Everything is up." if document["ok"] else failing
     notices = filter(None, [*health.notices, health.trash.notice if health.trash else None])
     level = [f"The cluster level is {health.roster.level.text}."] if health.roster.level else []
+    durability = [health.durability.text] if health.durability and health.has_nodes else []
     body = stacked(
-        verdict, *finding_lines(health.findings), *notices, *_tables(health, document), *level
+        verdict,
+        *finding_lines(health.findings),
+        *notices,
+        *_tables(health, document),
+        *durability,
+        *level,
     )
     return Report(document=document, body=body, exit_code=int(not document["ok"]))
 

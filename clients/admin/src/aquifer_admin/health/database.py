@@ -1,6 +1,6 @@
 """Whether the database can be trusted, and what a recovery still needs."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
@@ -15,21 +15,24 @@ from aquifer_rpc.kafka_reports import refusal_findings
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.database import DatabaseState, Durability, database_state
 from aquifer_admin.services.metadata import Metadata, Snapshot
 
 _LISTING_S = 3.0
 
 
-async def database_findings(session: Session, snapshot: Snapshot) -> list[Finding]:
-    """Checks the database through every replica of the metadata service.
+async def check_database(
+    session: Session, snapshot: Snapshot
+) -> tuple[list[Finding], Durability | None]:
+    """Checks the database through every replica of the metadata service. Returns the findings, and the weakest durability that one reports.
 
     Raises:
         AquiferError: no replica responds.
     """
     recovery = await session.metadata.describe_recovery()
-    described = await in_parallel(map(_describe, session.metadata_replicas))
+    described = list(filter(None, await in_parallel(map(_describe, session.metadata_replicas))))
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
-    found = [outdated(f"database: {error}", "") for error, _, _ in described if error]
+    found = [outdated(f"database: {state.error}", "") for state in described if state.error]
     if recovery.outdated and not found:  # The replica that knows why may not have answered.
         found.append(
             outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
@@ -43,10 +46,10 @@ async def database_findings(session: Session, snapshot: Snapshot) -> list[Findin
         found.append(incomplete(f"recovery: waiting for brokers {awaited} to start", ""))
     found += [
         FindingCode.DATABASE_NOT_DURABLE.found("database", warning, "")
-        for _, warnings, _ in described
-        for warning in warnings
+        for state in described
+        for warning in state.warnings
     ]
-    for refusal in sorted({refusal for _, _, refusal in described}):
+    for refusal in sorted({state.watch_refusal for state in described}):
         found += refusal_findings(refusal)
     is_enforced = any(ENFORCED_ACLS_FEATURE in broker.features for broker in snapshot.brokers)
     if is_enforced and (await session.metadata.describe_access_control()).suspended:
@@ -55,7 +58,9 @@ async def database_findings(session: Session, snapshot: Snapshot) -> list[Findin
         )
         remedy = "review them, and see `aquifer access confirm`"
         found.append(FindingCode.ACCESS_SUSPENDED.found("access", cause, remedy))
-    return [*found, *_of_topics(snapshot)]
+    reported = (state.durability for state in described if state.durability)
+    weakest = min(reported, key=lambda durability: durability.basis.strength, default=None)
+    return [*found, *_of_topics(snapshot)], weakest
 
 
 async def lost_segment_findings(session: Session) -> list[Finding]:
@@ -87,9 +92,7 @@ def _of_topics(snapshot: Snapshot) -> Iterator[Finding]:
         )
 
 
-async def _describe(replica: Metadata) -> tuple[str, Sequence[str], str]:
-    """Returns a replica's error and warnings about the database, and why it refuses watches."""
+async def _describe(replica: Metadata) -> DatabaseState | None:
     with suppress(AquiferError):  # An outage has its own finding.
-        database = await replica.describe_database()
-        return database.error, database.warnings, database.watch_refusal
-    return "", (), ""
+        return database_state(await replica.describe_database())
+    return None

@@ -26,7 +26,7 @@ from aquifer_admin.health.audit import Audit, audit_hidden, joined, read_audit
 from aquifer_admin.health.clients import producer_findings, read_findings, sign_in_findings
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
-from aquifer_admin.health.database import database_findings, lost_segment_findings
+from aquifer_admin.health.database import check_database, lost_segment_findings
 from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
 from aquifer_admin.health.roster import Roster, read_roster, roster_findings
 from aquifer_admin.health.service_watch import ServiceWatch
@@ -41,6 +41,7 @@ from aquifer_admin.health.trash import TrashSummary, read_trash_summary
 from aquifer_admin.links.status import read_links
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.database import Durability
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.services.peer import Role
 from aquifer_admin.topics.conversion import read_stuck_conversions
@@ -85,6 +86,7 @@ class Health:
     notices: Sequence[str] = ()
     read_replica: ReadReplicaState | None = None
     trash: TrashSummary | None = None
+    durability: Durability | None = None
     has_nodes: bool = True
     roster: Roster = field(default_factory=Roster)
 
@@ -135,7 +137,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
         if health.read_replica is not None:
             await _check_read_replica(watch, snapshot, health, health.read_replica)
             return
-        of_database = await database_findings(session, snapshot)
+        of_database, health.durability = await check_database(session, snapshot)
         await watch.sample_stores()
     health.has_nodes = has_broker_nodes(snapshot)
     if not health.has_nodes and not any(finding.is_error for finding in of_database):
@@ -211,10 +213,11 @@ async def _check_read_replica(
     health.unhealthy = replicas.unhealthy_partitions(snapshot)
     health.partitions = _totals([NodeView(session, snapshot)])
     serving = {service.address for service in watch.states if service.is_serving}
+    of_database, _ = await check_database(session, snapshot)  # It acknowledges no records.
     health.findings = errors_first(
         [
             *health.findings,
-            *await database_findings(session, snapshot),
+            *of_database,
             *([] if health.brokers else [_NO_BROKER]),
             *processes.broker_findings(health.brokers),
             *await clock_findings(session, serving),

@@ -90,9 +90,6 @@ class PositionStore(Protocol):
     async def complete_segment_rebuild(self, restored: Sequence[RestoredTopic]) -> None:
         """Ends the outdated state of a database that serves only Apache Kafka. See `CompleteSegmentRebuild`."""
 
-    async def durability_warnings(self) -> Sequence[str]:
-        """Settings under which commits can be lost."""
-
 
 class _ForeignCall(NamedTuple):
     position: DatabasePosition

@@ -1,34 +1,50 @@
 """gRPC front end for the state of the database."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import Final
 
 from aquifer.metadata.v1 import database_service_pb2 as pb
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceServicer
 from aquifer_rpc.convert import uuid_from_pb
 
+from aquifer_metadata.domain.durability import Basis, DurabilityReport
 from aquifer_metadata.domain.kafka_clusters import RestoredTopic
 from aquifer_metadata.domain.rollback import PositionStore, RollbackDetector
 from aquifer_metadata.domain.topic_names import check_topic_name
 from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
+
+_BASES: Final = {
+    Basis.STANDBY: pb.DURABILITY_BASIS_STANDBY,
+    Basis.STATED: pb.DURABILITY_BASIS_STATED,
+    Basis.NEITHER: pb.DURABILITY_BASIS_NEITHER,
+}
 
 
 class DatabaseServicer(DatabaseServiceServicer):
     """Serves `DatabaseService`."""
 
     def __init__(
-        self, detector: RollbackDetector, store: PositionStore, watch_refusal: Callable[[], str]
+        self,
+        detector: RollbackDetector,
+        store: PositionStore,
+        durability: Callable[[], Awaitable[DurabilityReport]],
+        watch_refusal: Callable[[], str],
     ) -> None:
         self._detector = detector
         self._store = store
+        self._durability = durability
         self._watch_refusal = watch_refusal
 
     async def DescribeDatabase(
         self, request: pb.DescribeDatabaseRequest, context: object
     ) -> pb.DescribeDatabaseResponse:
+        durability = await self._durability()
         return pb.DescribeDatabaseResponse(
             error=await self._detector.problem(),
-            warnings=await self._store.durability_warnings(),
+            warnings=durability.warnings,
             watch_refusal=self._watch_refusal(),
+            durability_basis=_BASES[durability.basis],
+            failover_advice=durability.failover,
         )
 
     async def CompleteSegmentRebuild(

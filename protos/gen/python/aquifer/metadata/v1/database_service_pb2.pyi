@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -17,6 +18,34 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _DurabilityBasis:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _DurabilityBasisEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DurabilityBasis.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    DURABILITY_BASIS_UNSPECIFIED: _DurabilityBasis.ValueType  # 0
+    """The replica does not say."""
+    DURABILITY_BASIS_NEITHER: _DurabilityBasis.ValueType  # 1
+    """They are not known to survive, so acknowledgements wait for the bucket."""
+    DURABILITY_BASIS_STATED: _DurabilityBasis.ValueType  # 2
+    """The operator has stated it."""
+    DURABILITY_BASIS_STANDBY: _DurabilityBasis.ValueType  # 3
+    """The replica sees a synchronous standby."""
+
+class DurabilityBasis(_DurabilityBasis, metaclass=_DurabilityBasisEnumTypeWrapper):
+    """Why commits are known to survive the loss of the database's machine."""
+
+DURABILITY_BASIS_UNSPECIFIED: DurabilityBasis.ValueType  # 0
+"""The replica does not say."""
+DURABILITY_BASIS_NEITHER: DurabilityBasis.ValueType  # 1
+"""They are not known to survive, so acknowledgements wait for the bucket."""
+DURABILITY_BASIS_STATED: DurabilityBasis.ValueType  # 2
+"""The operator has stated it."""
+DURABILITY_BASIS_STANDBY: DurabilityBasis.ValueType  # 3
+"""The replica sees a synchronous standby."""
+Global___DurabilityBasis: _TypeAlias = DurabilityBasis  # noqa: Y015
 
 @_typing.final
 class DescribeDatabaseRequest(_message.Message):
@@ -44,10 +73,16 @@ class DescribeDatabaseResponse(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     WATCH_REFUSAL_FIELD_NUMBER: _builtins.int
+    DURABILITY_BASIS_FIELD_NUMBER: _builtins.int
+    FAILOVER_ADVICE_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """Why requests are refused, with the remedy; empty if none are."""
     watch_refusal: _builtins.str
     """Why this process has just refused watches of segment metadata, with the remedy; empty if it has not."""
+    durability_basis: Global___DurabilityBasis.ValueType
+    """Why commits are known to survive the loss of the database's machine."""
+    failover_advice: _builtins.str
+    """A sentence on the standbys that may be promoted; empty if there is nothing to say."""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Settings of PostgreSQL under which a crash or a failover loses commits."""
@@ -58,10 +93,12 @@ class DescribeDatabaseResponse(_message.Message):
         error: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         watch_refusal: _builtins.str = ...,
+        durability_basis: Global___DurabilityBasis.ValueType = ...,
+        failover_advice: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "warnings", b"warnings", "watch_refusal", b"watch_refusal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["durability_basis", b"durability_basis", "error", b"error", "failover_advice", b"failover_advice", "warnings", b"warnings", "watch_refusal", b"watch_refusal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

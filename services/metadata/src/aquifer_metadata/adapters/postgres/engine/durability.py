@@ -1,33 +1,144 @@
-"""Finds the settings of PostgreSQL under which it can lose commits."""
+"""Knows whether commits survive the loss of PostgreSQL's machine.
 
+A commit returns without a standby whenever `synchronous_standby_names` is empty, and Patroni empties it and fills it again as standbys
+come and go. The setting's present value therefore says nothing about a past commit, and most roles cannot see how far a standby has got.
+So the service makes one commit under a synchronous configuration, which takes all earlier ones to the standby too. That proof holds
+for all later commits until the server reloads its configuration, restarts or is replaced, each of which every role can see.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Final
 
+import structlog
+from aquifer_core.errors import AquiferError
+from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy import text
-from sqlalchemy.ext.asyncio import AsyncConnection
+from sqlalchemy.exc import SQLAlchemyError
 
-# A role without pg_read_all_stats sees only the names of standbys. A physical slot reveals a standby that is disconnected.
-_SETTINGS: Final = text("""
-SELECT current_setting('fsync') = 'on' AS fsync, ARRAY(
-  SELECT application_name FROM pg_stat_replication
-  WHERE coalesce(sync_state = 'async', current_setting('synchronous_standby_names') = '')
-    AND application_name NOT IN ('pg_basebackup', 'pg_receivewal')
-    AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active_pid = pid)
-  UNION
-  SELECT slot_name::text FROM pg_replication_slots
-  WHERE slot_type = 'physical' AND NOT active AND current_setting('synchronous_standby_names') = ''
-  ORDER BY 1 LIMIT 10) AS standbys
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.domain.durability import (
+    Basis,
+    DurabilityReport,
+    Receiver,
+    Replication,
+    Requirement,
+)
+
+logger = structlog.get_logger(__name__)
+
+POLL_INTERVAL_S: Final = 1.0
+REWRITE_A_ROW: Final = text("UPDATE producer_id_block SET next_producer_id = next_producer_id")
+"""Changes nothing, but its commit waits for the synchronous standbys."""
+
+_SETTLED: Final = timedelta(seconds=3)
+"""Commits begin to wait only once the checkpointer has reloaded the configuration too, which no statement can see."""
+_MAX_CALLERS: Final = 4096
+# A crash resets the statistics, but does not restart the postmaster. pg_basebackup confirms nothing. Only roles with pg_read_all_stats
+# see LSNs, so others know a WAL archiver only by its name.
+_OBSERVE: Final = DriverStatement("""
+SELECT concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()), pg_conf_load_time(), statement_timestamp(),
+  current_setting('fsync') = 'on', current_setting('synchronous_standby_names'),
+  (SELECT coalesce(json_agg(json_build_array(application_name,
+      application_name NOT IN ('pg_receivewal', 'barman_receive_wal') AND (flush_lsn IS NULL OR replay_lsn IS NOT NULL)
+      AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active_pid = pid))), '[]')
+    FROM pg_stat_replication WHERE application_name NOT IN ('pg_basebackup', 'barman_streaming_backup')),
+  ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active)
 """)
 
 
-async def durability_warnings(connection: AsyncConnection) -> list[str]:
-    """Returns a warning, with its remedy, for each setting that can lose commits."""
-    settings = (await connection.execute(_SETTINGS)).one()
-    warnings = []
-    if settings.standbys:
-        warnings.append(
-            f"PostgreSQL has asynchronous standbys {settings.standbys}: a failover to one can lose commits,"
-            " which stops the cluster until it is rebuilt; list them in synchronous_standby_names"
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Observation:
+    """One look at the server. The times are those of its clock.
+
+    Attributes:
+        server_run: Differs after a restart, and between servers.
+        configured_at: When the session last loaded the configuration. It does so before its next statement.
+    """
+
+    server_run: str
+    configured_at: datetime
+    at: datetime
+    replication: Replication
+
+    def continues(self, earlier: _Observation) -> bool:
+        """Whether every commit since an earlier, synchronous observation has waited for a standby."""
+        return (
+            self.replication.is_synchronous
+            and self.server_run == earlier.server_run
+            and self.configured_at < earlier.at
+            and self.replication.requirement == earlier.replication.requirement
         )
-    if not settings.fsync:
-        warnings.append("PostgreSQL has fsync=off: a power failure can destroy it; turn fsync on")
-    return warnings
+
+
+class Durability:
+    """Tells whether commits are known to survive the loss of the database's machine. Its owner calls `poll` every `POLL_INTERVAL_S`."""
+
+    def __init__(self, database: Database, *, is_stated: bool) -> None:
+        """With `is_stated`, the operator has stated that they do."""
+        self._database = database
+        self._is_stated = is_stated
+        self._proof: _Observation | None = None
+        self._observations: RequestBatcher[None, _Observation] = RequestBatcher(
+            self._observe, most_together=_MAX_CALLERS
+        )
+
+    @property
+    def basis(self) -> Basis:
+        """What held at the last look; it costs no statement."""
+        if self._is_stated:
+            return Basis.STATED
+        return Basis.NEITHER if self._proof is None else Basis.STANDBY
+
+    async def protects_commits(self) -> bool:
+        """Returns whether every commit that returned before this call is known to survive; False after any error of the database.
+
+        It costs a statement only while the basis is a standby, and concurrent callers share one.
+        """
+        if (proof := self._proof) is None:
+            return self._is_stated
+        try:
+            return (await self._observations.answer(None)).continues(proof)
+        except (AquiferError, SQLAlchemyError) as error:
+            logger.info("standby_check_failed", error=str(error))
+            return False
+
+    async def poll(self) -> None:
+        """Notices a synchronous standby that has come or gone. Raises the errors of `Database`."""
+        if self._is_stated:
+            return
+        before = await self._observations.answer(None)
+        is_settled = before.at - before.configured_at >= _SETTLED
+        if self._proof is None and before.replication.is_synchronous and is_settled:
+            async with self._database.deadline(statements=1):
+                has_written = await self._database.execute(REWRITE_A_ROW)
+            if has_written and (await self._observations.answer(None)).continues(before):
+                self._proof = before
+                logger.info("synchronous_standby_found")
+
+    async def report(self) -> DurabilityReport:
+        """Looks at the server, and returns the basis and the advice. Raises the errors of `Database`."""
+        return (await self._observations.answer(None)).replication.report(self.basis)
+
+    async def _observe(self, callers: Sequence[None]) -> list[_Observation]:
+        database = self._database.reserved
+        async with database.deadline(statements=1):
+            [row] = await database.read(lambda connection: _OBSERVE.rows(connection, {}))
+        server_run, configured_at, at, has_fsync, standby_names, receivers, idle_slots = row
+        observation = _Observation(
+            server_run=server_run,
+            configured_at=configured_at,
+            at=at,
+            replication=Replication(
+                has_fsync=has_fsync,
+                requirement=Requirement.parse(standby_names),
+                receivers=[Receiver(name, is_standby) for name, is_standby in receivers],
+                idle_slots=idle_slots,
+            ),
+        )
+        if self._proof is not None and not observation.continues(self._proof):
+            self._proof = None
+            logger.info("synchronous_standby_in_doubt")
+        return [observation] * len(callers)

@@ -19,7 +19,7 @@ from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransac
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
-from aquifer_metadata.adapters.postgres.engine.durability import durability_warnings
+from aquifer_metadata.adapters.postgres.engine.durability import REWRITE_A_ROW
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
 from aquifer_metadata.adapters.postgres.tables import broker, kafka_broker, kafka_partition, topic
@@ -89,7 +89,6 @@ WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = :id) AND NOT EXISTS (SELECT
 ON CONFLICT DO NOTHING
 """)
 _ADMIT: Final = text("UPDATE cluster SET admission = 'admitted'")
-_REWRITE_A_ROW: Final = text("UPDATE producer_id_block SET next_producer_id = next_producer_id")
 
 
 class SqlPositionStore:
@@ -129,7 +128,7 @@ class SqlPositionStore:
         history, server_run, has_standby = await self._database.read(work)
         if has_standby and server_run != self._server_run:
             # A restart reveals commits that were still waiting for the standby. Once a new commit reaches the standby, so have they.
-            await self._database.execute(_REWRITE_A_ROW)
+            await self._database.execute(REWRITE_A_ROW)
         self._server_run = server_run
         return history
 
@@ -163,9 +162,6 @@ class SqlPositionStore:
             await record_rebuild(connection)
 
         await self._database.write(work)
-
-    async def durability_warnings(self) -> Sequence[str]:
-        return await self._database.read(durability_warnings)
 
 
 def with_position(change: str) -> DriverStatement:
