@@ -75,7 +75,7 @@ async def test_pending_offsets_and_share_state_move_back_too(metadata):
         phase=TransactionPhase.ONGOING,
         has_offsets=True,
     )
-    version = await log.put(ongoing)
+    version, _ = await log.put(ongoing)
     await log.stage_offsets("x", ongoing.producer, "g", [at(9, -1)], coordination)
     await store.put("s", StoredGroup(1, "{}"), 0, coordination)
     ranges = (DeliveryRange(3, 6, 1, complete=False), DeliveryRange(7, 8, 1, complete=True))

@@ -49,7 +49,7 @@ async def test_a_write_needs_the_current_version_and_keeps_every_field(metadata)
     assert await log.get(ID) is None
     with pytest.raises(ConcurrentUpdateError):
         await log.put(replace(ONGOING, version=1))
-    first = await log.put(ONGOING)
+    first, _ = await log.put(ONGOING)
     assert await log.get(ID) == replace(ONGOING, version=first)
     full = replace(
         ONGOING,
@@ -64,7 +64,7 @@ async def test_a_write_needs_the_current_version_and_keeps_every_field(metadata)
         version=first,
         last_ended=b"\0\xff",
     )
-    second = await log.put(full)
+    second, _ = await log.put(full)
     for stale in (ONGOING, full):
         with pytest.raises(ConcurrentUpdateError):
             await log.put(stale)
@@ -74,7 +74,7 @@ async def test_a_write_needs_the_current_version_and_keeps_every_field(metadata)
 async def test_taking_an_id_over_fences_the_previous_coordinator(metadata):
     log, epochs = metadata.transactions, await register(metadata, 1, 2)
     assert await log.acquire(ID, coordinated_by(1, epochs)) is None
-    before = replace(ONGOING, version=await log.put(ONGOING))
+    before = replace(ONGOING, version=(await log.put(ONGOING)).version)
     taken = await log.acquire(ID, coordinated_by(2, epochs))
     assert taken == replace(before, coordinator_epoch=1, version=taken.version)
     with pytest.raises(ConcurrentUpdateError):
@@ -106,7 +106,7 @@ async def test_only_idle_finished_ids_expire(metadata):
     expired = await log.get("Empty")
     await log.expire(6)
     assert await listed() == sorted(UNFINISHED)
-    assert await log.put(replace(expired, version=0)) != expired.version
+    assert (await log.put(replace(expired, version=0))).version != expired.version
 
 
 @pytest.mark.parametrize("phase", [TransactionPhase.PREPARE_COMMIT, TransactionPhase.PREPARE_ABORT])

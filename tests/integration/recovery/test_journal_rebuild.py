@@ -21,6 +21,7 @@ from aquifer_core.journal.store import Checkpoint, Chunk, Lease, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_manager.adapters import manifest_writer
+from aquifer_rpc import cluster_manifests
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import register
 from fixtures.metadata.postgres import new_database
@@ -499,7 +500,7 @@ async def test_a_notice_in_one_shard_ends_only_its_own_transaction_in_another(cl
 
 
 async def test_the_manifest_waits_for_the_mirror_of_each_shard(cluster, lost, monkeypatch):
-    monkeypatch.setattr(manifest_writer, "_MIRROR_WAITS_S", (0,))
+    monkeypatch.setattr(cluster_manifests, "_MIRROR_WAITS_S", (0,))
     await three_rounds(lost)
     async with cluster.session() as session:
         channels = cluster.channel, session.storage.connection

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.errors import UnavailableError
-from aquifer_manager.adapters import manifest_writer
+from aquifer_rpc import cluster_manifests
 from fixtures.broker.node import bootstrap
 from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.metadata.cluster_calls import create
@@ -125,7 +125,7 @@ async def test_no_manifest_has_the_offsets_of_a_commit_whose_marker_is_not_mirro
     async def has_tried():
         return await exports() >= before + 2
 
-    monkeypatch.setattr(manifest_writer, "_MIRROR_WAITS_S", (0,))
+    monkeypatch.setattr(cluster_manifests, "_MIRROR_WAITS_S", (0,))
     with monkeypatch.context() as patch:
         patch.setattr(GrpcJournalMirror, "put", unreachable)
         assert not await producer.end(commit=True)

@@ -7,7 +7,7 @@ from typing import Final
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceStub
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
-from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Stored, Transaction
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
@@ -40,10 +40,10 @@ class GrpcTransactionLog:
         response = await call_unary(self._stub.GetTransaction, request, deadline_s=_DEADLINE_S)
         return _found(response)
 
-    async def put(self, transaction: Transaction) -> int:
+    async def put(self, transaction: Transaction) -> Stored:
         request = pb.PutTransactionRequest(transaction=transaction_to_pb(transaction))
         response = await call_unary(self._stub.PutTransaction, request, deadline_s=_DEADLINE_S)
-        return response.version
+        return Stored(response.version, response.is_exposed)
 
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
         request = pb.ListTransactionsRequest(unfinished_only=unfinished_only)

@@ -10,6 +10,9 @@ from aquifer.metadata.v1.access_control_service_pb2_grpc import (
     add_AccessControlServiceServicer_to_server,
 )
 from aquifer.metadata.v1.audit_service_pb2_grpc import add_AuditServiceServicer_to_server
+from aquifer.metadata.v1.awaited_manifest_service_pb2_grpc import (
+    add_AwaitedManifestServiceServicer_to_server,
+)
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
     add_ClusterMetadataServiceServicer_to_server,
 )
@@ -97,6 +100,7 @@ from aquifer_metadata.adapters.postgres.read_replica.source import SqlReadReplic
 from aquifer_metadata.adapters.postgres.read_replica.store import SqlReadReplicaStore
 from aquifer_metadata.adapters.postgres.recovery.appended_segments import SqlRebuiltSegments
 from aquifer_metadata.adapters.postgres.recovery.audit import SqlAuditStore
+from aquifer_metadata.adapters.postgres.recovery.awaited import SqlManifestDemand
 from aquifer_metadata.adapters.postgres.recovery.copied_fates import SqlKeptStartCopies
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
@@ -114,12 +118,18 @@ from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
 from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.ports import BrokerStore
+from aquifer_metadata.domain.recovery.awaited import AwaitedManifests
 from aquifer_metadata.domain.rollback import RollbackDetector
 from aquifer_metadata.domain.roster.attendance import STORE_INTERVAL_S, Attendance
 from aquifer_metadata.domain.roster.level import LevelKeeper
 from aquifer_metadata.domain.trash import TrashPolicy
 from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
 from aquifer_metadata.servicer.audit_servicer import AuditServicer
+from aquifer_metadata.servicer.awaited_manifests import (
+    CLAIM_TURN,
+    AwaitedManifestServicer,
+    AwaitingGuard,
+)
 from aquifer_metadata.servicer.cluster.cluster_metadata_servicer import (
     ClusterMetadataServicer,
     ClusterStores,
@@ -161,6 +171,7 @@ _SEGMENT_WATCHES = (
 _ENDLESS_METHODS = (
     "/aquifer.metadata.v1.ClusterMetadataService/WatchClusterMetadata",
     *_SEGMENT_WATCHES,
+    CLAIM_TURN,
 )
 
 
@@ -193,6 +204,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         durability = Durability(database, is_stated=settings.database.durable)
         levels = LevelKeeper(SqlLevelStore(database))
         await levels.start()
+        manifests = AwaitedManifests(
+            SqlManifestDemand(database, signal), durability, lambda: levels.level, SystemClock()
+        )
         attendance = Attendance(SqlRosterStore(database), SystemClock())
         server = GrpcServer(
             settings.grpc,
@@ -200,7 +214,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             zone=settings.zone,
             probes={DATABASE: database.reserved.probe},
             endless_methods=_ENDLESS_METHODS,
-            guard=DatabaseGuard(detector, levels),
+            guard=AwaitingGuard(DatabaseGuard(detector, levels), manifests),
             # A client that watches each partition on its own reopens all its watches at once.
             max_waiting_calls=2 * REPLICA_WATCHES.most,
         )
@@ -221,7 +235,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             SupervisedLoop(
                 "standby detection", durability.poll, interval_s=POLL_INTERVAL_S, backoff_max_s=2.0
             ),
-            *_serve_cluster(settings, server, database, signal),
+            *_serve_cluster(settings, server, database, signal, manifests),
             *_serve_remote_logs(settings, server, database, signal),
             *_serve_reports(
                 server, database, signal, attendance, levels, fates=_fates(settings, database)
@@ -233,7 +247,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             await stack.enter_async_context(loop)
         await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)
         await epochs.tick(database, signal)  # a restored backup's floor must not be served
-        journal = SqlJournalStore(database, detector)
+        journal = SqlJournalStore(database, detector, durability)
         for loop in _serve_diskless(settings, server, database, signal, journal):
             await stack.enter_async_context(loop)
         yield await stack.enter_async_context(
@@ -279,7 +293,10 @@ def _topic_store(
 
 
 def _cluster_stores(
-    settings: MetadataSettings, database: Database, signal: ChangeSignal
+    settings: MetadataSettings,
+    database: Database,
+    signal: ChangeSignal,
+    manifests: AwaitedManifests,
 ) -> ClusterStores:
     cluster = settings.cluster
     return ClusterStores(
@@ -301,7 +318,7 @@ def _cluster_stores(
             database, signal, max_replication_factor=cluster.max_replication_factor
         ),
         clocks=SqlClockStore(database, SystemClock()),
-        groups=SqlGroupStore(database),
+        groups=SqlGroupStore(database, manifests.secure_position),
         producer_ids=SqlProducerIdStore(database),
         watch=SqlClusterWatch(
             database,
@@ -423,13 +440,19 @@ def _serve_reports(
 
 
 def _serve_cluster(
-    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
+    settings: MetadataSettings,
+    server: GrpcServer,
+    database: Database,
+    signal: ChangeSignal,
+    manifests: AwaitedManifests,
 ) -> list[SupervisedLoop]:
     """Adds the services for the state of broker nodes, and returns their loops."""
-    stores = _cluster_stores(settings, database, signal)
+    stores = _cluster_stores(settings, database, signal, manifests)
     server.add(add_ClusterMetadataServiceServicer_to_server, ClusterMetadataServicer(stores))
     transactions, groups = SqlTransactionLog(database), SqlGroupStateStore(database)
-    server.add(add_TransactionServiceServicer_to_server, TransactionServicer(transactions))
+    server.add(
+        add_TransactionServiceServicer_to_server, TransactionServicer(transactions, manifests)
+    )
     server.add(add_GroupStateServiceServicer_to_server, GroupStateServicer(groups))
     server.add(add_GroupLagServiceServicer_to_server, GroupLagServicer(SqlGroupLagStore(database)))
     access = SqlAccessStore(database, signal)
@@ -441,6 +464,10 @@ def _serve_cluster(
         fates,
         max_partitions=settings.cluster.max_partitions_per_topic,
         has_grace=bool(_trash_policy(settings).grace_ms),
+        are_markers_mirrored=manifests.are_markers_mirrored,
+    )
+    server.add(
+        add_AwaitedManifestServiceServicer_to_server, AwaitedManifestServicer(manifests, recovery)
     )
     server.add(
         add_ClusterRecoveryServiceServicer_to_server,

@@ -10,7 +10,12 @@ from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
 from aquifer_core.cluster_metadata.hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
-from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestError
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    InvalidRequestError,
+    RemoteResourceNotFoundError,
+)
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.rebuild.plan import PlannedSegment
 
@@ -244,8 +249,13 @@ async def _plan_restore(
     )
     get = storage.get_manifest.within(_MIN_TIMEOUT_S)
     for manifest in manifests:
-        async with get.open(cluster_id=manifest.cluster_id, sequence=manifest.sequence) as parts:
-            _, restore.data = await join_manifest(parts)
+        try:
+            async with get.open(
+                cluster_id=manifest.cluster_id, sequence=manifest.sequence
+            ) as parts:
+                _, restore.data = await join_manifest(parts)
+        except RemoteResourceNotFoundError:
+            continue  # The cluster is running, as in a rehearsal, and has replaced it since the listing.
         restore.options.sequence = manifest.sequence
         try:
             await restore.run(metadata, dry_run=True)

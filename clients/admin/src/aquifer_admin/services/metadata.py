@@ -23,6 +23,8 @@ from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as wal_pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
+from aquifer.metadata.v1.awaited_manifest_service_pb2 import AwaitManifestRequest
+from aquifer.metadata.v1.awaited_manifest_service_pb2_grpc import AwaitedManifestServiceStub
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer.metadata.v1.conversion_service_pb2_grpc import ConversionServiceStub
@@ -134,6 +136,9 @@ class Metadata(Peer):
         )
         self.describe_recovery = Unary(
             self, recovery.DescribeRecovery, recovery_pb.DescribeRecoveryRequest
+        )
+        self.await_manifest = Unary(
+            self, AwaitedManifestServiceStub(self.channel).AwaitManifest, AwaitManifestRequest
         )
         self.find_recorded_partitions = Unary(
             self, recovery.FindRecordedPartitions, recovery_pb.FindRecordedPartitionsRequest

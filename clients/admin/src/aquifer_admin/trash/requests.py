@@ -162,7 +162,7 @@ async def erase_topics(
 async def follow(
     session: Session, requests: Sequence[TrashRequest], progress: Progress = unobserved
 ) -> list[TrashRequest]:
-    """Waits for requests, and returns them finished.
+    """Waits for requests, and returns them finished once the bucket's cluster manifest has their results.
 
     Raises:
         UnavailableError: They make no progress, or the database has lost one.
@@ -195,6 +195,8 @@ async def follow(
             f"the request makes no progress ({next(causes, 'no storage service is working on it')});"
             " the services keep trying, and the same command waits for it again"
         )
+    if requests:
+        await session.metadata.await_manifest()
     return list(latest.values())
 
 

@@ -214,6 +214,7 @@ def coordinators(
             node_id=config.node_id,
             view=base.view,
             log=metadata.transactions,
+            await_manifest=metadata.await_manifest,
             partitions=base.partitions,
             groups=groups,
             placement=placement,

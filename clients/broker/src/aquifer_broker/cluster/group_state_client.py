@@ -86,9 +86,13 @@ class GrpcGroupStateStore:
         return share_state_from_pb(response.state)
 
     async def write_share(
-        self, group_id: str, state: ShareState, token: int, sequence: int
+        self, group_id: str, state: ShareState, token: int, sequence: int, *, is_first: bool = False
     ) -> None:
         request = pb.WriteShareStateRequest(
-            group_id=group_id, state=share_state_to_pb(state), token=token, sequence=sequence
+            group_id=group_id,
+            state=share_state_to_pb(state),
+            token=token,
+            sequence=sequence,
+            is_first=is_first,
         )
         await call_unary(self._stub.WriteShareState, request, deadline_s=_DEADLINE_S)

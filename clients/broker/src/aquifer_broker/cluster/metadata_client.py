@@ -12,6 +12,7 @@ from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
+from aquifer_rpc.cluster_manifests import ManifestWaits
 from aquifer_rpc.cluster_parts import decoded_update, watch_request, whole_changes
 from aquifer_rpc.convert.cluster import (
     broker_to_pb,
@@ -54,9 +55,13 @@ class GrpcClusterMetadata:
         self._stub = ClusterMetadataServiceStub(channel)
         self._deadline_s = deadline_s
         self._lag = GrpcGroupLag(channel)
+        self._manifests = ManifestWaits(channel)
         self.access = GrpcAccessStore(channel)
         self.group_states = GrpcGroupStateStore(channel)
         self.transactions = GrpcTransactionLog(channel)
+
+    async def await_manifest(self) -> None:
+        await self._manifests.wait()
 
     async def allocate_broker_id(self) -> int:
         request = pb.AllocateBrokerIdRequest()

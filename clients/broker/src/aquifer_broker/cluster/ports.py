@@ -87,6 +87,9 @@ class ClusterMetadata(OffsetStore, Protocol):
     def group_states(self) -> GroupStateStore:
         """The state of consumer and share groups."""
 
+    async def await_manifest(self) -> None:
+        """Returns once the bucket has every change that was committed before the call; at once if the cluster has no bucket."""
+
     async def allocate_broker_id(self) -> int:
         """Allocates an id for a stateless broker, which no other process has or gets."""
 

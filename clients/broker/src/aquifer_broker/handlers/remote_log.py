@@ -57,5 +57,12 @@ class RemoteLog(Protocol):
     async def max_timestamps(self, log: Log) -> Sequence[int]:
         """The largest timestamp of each remote segment below the local log, in descending order."""
 
+    async def record_log_start(self, log: Log, leader_epoch: int) -> None:
+        """Returns once the segments' metadata has the log's start.
+
+        Raises:
+            AquiferError: Metadata is unavailable, or the leader epoch has ended.
+        """
+
     def log_start_raised(self, log: Log, leader_epoch: int) -> None:
         """DeleteRecords moved the log start: remote cleaning is scheduled, nothing waits for it."""

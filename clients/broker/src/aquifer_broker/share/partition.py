@@ -99,7 +99,9 @@ class SharePartition:
             start_offset=window.start_offset,
             ranges=window.snapshot(),
         )
-        await self._store.write_share(self._group_id, state, self._token, revision)
+        await self._store.write_share(
+            self._group_id, state, self._token, revision, is_first=not self._loaded
+        )
         self._saved_revision = revision
         if exhausted:
             window.exhausted -= exhausted

@@ -1,6 +1,6 @@
 """Assembles the transaction components of a broker and runs their loops."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Annotated
@@ -48,6 +48,7 @@ class Transactions:
         node_id: int,
         view: ClusterView,
         log: TransactionLog,
+        await_manifest: Callable[[], Awaitable[None]],
         partitions: HostedPartitions,
         groups: UnifiedCoordinator,
         placement: GroupPlacement,
@@ -65,6 +66,7 @@ class Transactions:
         self.markers = MarkerWriter(partitions, clock, coordinated)
         self.coordinator = TransactionCoordinator(
             log,
+            await_manifest,
             view=view,
             placement=placement,
             producer_ids=producer_ids,

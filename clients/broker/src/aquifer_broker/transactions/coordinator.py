@@ -2,7 +2,8 @@
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -17,7 +18,7 @@ from aquifer_core.cluster_metadata.transactions import (
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.config.conversion import conversion_of
-from aquifer_core.errors import ConcurrentUpdateError
+from aquifer_core.errors import AquiferError, ConcurrentUpdateError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.backoff import Backoff
@@ -57,11 +58,16 @@ class TransactionCoordinator:
     Every write is a compare-and-set, so a replaced coordinator can decide nothing. Completion is recorded in memory and stored with the
     id's next write, or soon by the loop `completions`, because the cluster manifest waits for it. A successor may therefore repeat
     markers, which is harmless: no transaction starts without a write.
+
+    A decision is *exposed* if the loss of the database could undo it. The producer then hears of it only once all markers are written,
+    or the bucket's cluster manifest has it. A commit with group offsets needs the manifest before its first marker, because a rebuild
+    would otherwise find its records without its offsets.
     """
 
     def __init__(
         self,
         log: TransactionLog,
+        await_manifest: Callable[[], Awaitable[None]],
         *,
         view: ClusterView,
         placement: GroupPlacement,
@@ -70,6 +76,7 @@ class TransactionCoordinator:
         clock: Clock,
     ) -> None:
         self._log = log
+        self._await_manifest = await_manifest
         self._view = view
         self._placement = placement
         self._producer_ids = producer_ids
@@ -79,6 +86,8 @@ class TransactionCoordinator:
         self._cache: LRUCache[str, Transaction] = LRUCache(_CACHE_WEIGHT, _weight)
         self._locks: KeyedLocks[str] = KeyedLocks()
         self._completions: dict[str, asyncio.Task[None]] = {}
+        self._is_exposed = False
+        self._secured: dict[str, asyncio.Event] = {}
         self._unstored: dict[str, Transaction] = {}
         self.completions = SupervisedLoop(
             "transaction completions", self._store_completions, interval_s=60, backoff_max_s=1
@@ -176,13 +185,15 @@ class TransactionCoordinator:
     async def end(
         self, key: str, producer: ProducerIdentity, *, commit: bool, bump_epoch: bool
     ) -> ProducerIdentity:
-        """Stores the decision and returns the identity for the next transaction. Markers follow in the background."""
+        """Stores the decision and returns the identity for the next transaction. Markers follow in the background, unless it is exposed."""
         state = await self._apply(
             key,
             lambda current, spare_id: transitions.end(
                 current, producer, commit=commit, bump_epoch=bump_epoch, spare_id=spare_id
             ),
         )
+        if state.phase in PREPARED:
+            await self._await_secured(key)
         return state.producer
 
     async def describe(self, key: str) -> Transaction:
@@ -248,6 +259,15 @@ class TransactionCoordinator:
                     return state
                 return await self._decide(state)
 
+    async def _await_secured(self, key: str) -> None:
+        """Returns once no rebuild would undo the id's decision."""
+        with suppress(TimeoutError):
+            if secured := self._secured.get(key):
+                await asyncio.wait_for(secured.wait(), _COMPLETION_WAIT_S)
+                return
+        with coordinator_errors():
+            await self._await_manifest()
+
     async def _confirm(self, cached: Transaction) -> None:
         """Guards a response that needs no write against a takeover that this broker has not noticed."""
         stored = await self._log.get(cached.transactional_id)
@@ -261,30 +281,40 @@ class TransactionCoordinator:
         if state is not None:
             self._cache[key] = state
             if state.phase in PREPARED:
-                self._start_completion(state)
+                if state.commits_offsets:
+                    # Only the result of a write says whether the decision is exposed.
+                    state = await self._store(state)
+                self._start_completion(
+                    state, is_exposed=self._is_exposed or not state.commits_offsets
+                )
         return state
 
     async def _decide(self, state: Transaction) -> Transaction:
+        if state.phase in PREPARED and self._is_exposed:
+            state = transitions.with_own_epoch(state)
         state = await self._store(state)
         if state.phase in PREPARED:
             metrics.decided(state)
-            self._start_completion(state)
+            self._start_completion(state, is_exposed=self._is_exposed)
         return state
 
     async def _store(self, state: Transaction) -> Transaction:
         # If the outcome stays unknown, the next request acquires the id again, which also fences this write.
         self._cache.pop(state.transactional_id, None)
         state = replace(state, updated_ms=self._clock.now_ms())
-        state = replace(state, version=await self._log.put(state))
-        self._cache[state.transactional_id] = state
+        version, self._is_exposed = await self._log.put(state)
+        state = self._cache[state.transactional_id] = replace(state, version=version)
         return state
 
-    def _start_completion(self, state: Transaction) -> None:
+    def _start_completion(self, state: Transaction, *, is_exposed: bool) -> None:
         key = state.transactional_id
+        secured = self._secured[key] = asyncio.Event()
+        if not is_exposed:
+            secured.set()
 
         def done(task: asyncio.Task[None]) -> None:
             if self._completions.get(key) is task:
-                del self._completions[key]
+                del self._completions[key], self._secured[key]
             if not task.cancelled() and (error := task.exception()):
                 # The next request or sweep starts over.
                 self._cache.pop(key, None)
@@ -294,10 +324,32 @@ class TransactionCoordinator:
 
         if superseded := self._completions.get(key):
             superseded.cancel()
-        self._completions[key] = asyncio.create_task(self._complete(state))
+        self._completions[key] = asyncio.create_task(self._complete(state, secured))
         self._completions[key].add_done_callback(done)
 
-    async def _complete(self, state: Transaction) -> None:
+    async def _secure_offsets(self, state: Transaction) -> bool:
+        """Waits until the cluster manifest has a commit; False if this broker has lost the transaction first."""
+        for attempt in itertools.count(1):
+            if self._cache.get(state.transactional_id) is not state:
+                break
+            try:
+                await self._await_manifest()
+            except AquiferError as error:
+                logger.warning(
+                    "transaction_awaits_bucket",
+                    transactional_id=state.transactional_id,
+                    error=error.message,
+                )
+                await asyncio.sleep(_MARKER_BACKOFF.delay_s(attempt))
+            else:
+                return True
+        return False
+
+    async def _complete(self, state: Transaction, secured: asyncio.Event) -> None:
+        if state.commits_offsets and not secured.is_set():
+            if not await self._secure_offsets(state):
+                return
+            secured.set()
         key, remaining = state.transactional_id, set(state.partitions)
         ended: dict[TopicIdPartition, Ended | Missed] = {}
         for attempt in itertools.count(1):
@@ -309,6 +361,7 @@ class TransactionCoordinator:
                 if not failed:
                     self._cache[key] = self._unstored[key] = transitions.complete(state, ended)
                     self.completions.wake()
+                    secured.set()
                     return
                 if {ErrorCode.network_exception, ErrorCode.transaction_coordinator_fenced} & set(
                     failed.values()

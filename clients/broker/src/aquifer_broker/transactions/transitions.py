@@ -25,6 +25,7 @@ from aquifer_broker.transactions.last_ended import Ended, LastEnded, Missed
 
 # The highest int16 is reserved for the marker that fences this epoch.
 LAST_EPOCH: Final = 2**15 - 2
+_LAST_OWN_EPOCH: Final = 2**30
 # The most that a partition takes in a gRPC message, without its topic name.
 _PARTITION_BYTES: Final = 40
 
@@ -147,10 +148,21 @@ def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended | Miss
         phase=COMPLETED[current.phase],
         previous_producer=NO_PRODUCER if previous == current.producer else previous,
         marker_producer=NO_PRODUCER,
+        decided_epoch=0,
         last_ended=LastEnded(current.last_ended).encode_with(ended, current.producer),
         partitions=frozenset(),
         has_offsets=False,
     )
+
+
+def with_own_epoch(prepared: Transaction) -> Transaction:
+    """Gives a transaction that was just prepared a coordinator epoch of its own, so that a cluster manifest can take its decision at once.
+
+    Half of the epochs are kept for takeovers. Beyond those, each manifest first waits a second for the markers.
+    """
+    if (epoch := prepared.coordinator_epoch + 1) > _LAST_OWN_EPOCH:
+        return prepared
+    return replace(prepared, coordinator_epoch=epoch, decided_epoch=epoch)
 
 
 def prepared_again(

@@ -73,15 +73,16 @@ class GrpcJournalStore:
         request = pb.ReleaseShardRequest(lease=lease_to_pb(lease))
         await call_unary(self._stub.ReleaseShard, request, deadline_s=_CLAIM_DEADLINE_S)
 
-    async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
+    async def append(self, lease: Lease, previous: Head, added: Round | None) -> bool:
         held = lease_to_pb(lease)
         head = pb.JournalHead(sequence=previous.sequence, hash=previous.hash)
         if added is None:
             check = pb.SyncJournalHeadRequest(lease=held, head=head)
-            await call_unary(self._stub.SyncJournalHead, check, deadline_s=_DEADLINE_S)
-        else:
-            request = pb.AppendRoundRequest(lease=held, previous=head, round=added.data)
-            await call_unary(self._stub.AppendRound, request, deadline_s=_DEADLINE_S)
+            checked = await call_unary(self._stub.SyncJournalHead, check, deadline_s=_DEADLINE_S)
+            return checked.is_protected
+        request = pb.AppendRoundRequest(lease=held, previous=head, round=added.data)
+        stored = await call_unary(self._stub.AppendRound, request, deadline_s=_DEADLINE_S)
+        return stored.is_protected
 
     async def require_round(self, shard: int, sequence: int) -> None:
         request = pb.RequireRoundRequest(shard=shard, sequence=sequence)

@@ -106,6 +106,9 @@ class GroupStateStore(Protocol):
         """
 
     async def write_share(
-        self, group_id: str, state: ShareState, token: int, sequence: int
+        self, group_id: str, state: ShareState, token: int, sequence: int, *, is_first: bool = False
     ) -> None:
-        """Stores share state, unless the claim has ended or a higher sequence is stored."""
+        """Stores share state, unless the claim has ended or a higher sequence is stored.
+
+        `is_first` marks the first write under a claim, whose response waits until no rebuild would undo it.
+        """

@@ -51,6 +51,7 @@ class Transaction:
         has_offsets: Whether the transaction may commit group offsets.
         timed_out: Whether the coordinator aborted it for exceeding `timeout_ms`.
         coordinator_epoch: Leaders reject markers with a lower epoch than they have seen.
+        decided_epoch: The coordinator epoch of a prepared transaction's `Decision`; 0 if its markers may share one with earlier markers.
         version: Changes with every write; 0 before the first.
         last_ended: Where the id's last completed transaction is in each partition, in an encoding that only brokers read.
     """
@@ -68,6 +69,7 @@ class Transaction:
     started_ms: int = -1
     updated_ms: int = 0
     coordinator_epoch: int = 0
+    decided_epoch: int = 0
     version: int = 0
     last_ended: bytes = b""
 
@@ -77,6 +79,11 @@ class Transaction:
         if self.phase is TransactionPhase.ONGOING:
             return self.producer.epoch
         return self.marker_producer.epoch - (self.marker_producer != self.previous_producer)
+
+    @property
+    def commits_offsets(self) -> bool:
+        """Whether it is a prepared commit that may have changed group offsets."""
+        return self.has_offsets and self.phase is TransactionPhase.PREPARE_COMMIT
 
     @property
     def recovered_decision(self) -> Decision | None:
@@ -112,19 +119,30 @@ class Decision:
         )
 
 
+class Stored(NamedTuple):
+    """The result of a write.
+
+    Attributes:
+        is_exposed: A rebuild could undo the write, because the database is not known to survive the loss of its machine.
+    """
+
+    version: int
+    is_exposed: bool = False
+
+
 class TransactionLog(Protocol):
     """Durable coordinator state. The contract of TransactionService documents the errors."""
 
     async def acquire(
         self, transactional_id: str, coordination: Coordination
     ) -> Transaction | None:
-        """Takes an id over by raising its coordinator epoch and version."""
+        """Takes an id over by raising its coordinator epoch and version. The new epoch is a prepared transaction's `decided_epoch`."""
 
     async def get(self, transactional_id: str) -> Transaction | None:
         """Reads an id without taking it over."""
 
-    async def put(self, transaction: Transaction) -> int:
-        """Replaces the state of the same version and returns the new version.
+    async def put(self, transaction: Transaction) -> Stored:
+        """Replaces the state of the same version.
 
         A prepared state publishes or discards the pending offsets atomically.
         """

@@ -161,8 +161,11 @@ class JournalStore(Protocol):
     async def release(self, lease: Lease) -> None:
         """Ends a lease."""
 
-    async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
-        """Adds a round if the head is `previous`. Without a round, it only checks the head."""
+    async def append(self, lease: Lease, previous: Head, added: Round | None) -> bool:
+        """Adds a round if the head is `previous`. Without a round, it only checks the head.
+
+        Returns whether the rounds so far are *protected*: known to survive the loss of the database's machine.
+        """
 
     async def require_round(self, shard: int, sequence: int) -> None:
         """Marks the database as outdated if it lacks a round that it once had, or that round's shard, and raises DATABASE_OUTDATED."""

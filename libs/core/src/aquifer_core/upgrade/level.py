@@ -39,6 +39,11 @@ class ClusterLevel(IntEnum):
         """Whether a broker reports the log dir of each replica, and reports a replica as missing instead of beginning it again."""
         return self >= ClusterLevel.RELEASE_0_8
 
+    @property
+    def awaits_bucket(self) -> bool:
+        """Whether storage services write the manifests that requests wait for, and coordinators mirror the rounds that the database does not protect."""
+        return self >= ClusterLevel.RELEASE_0_8
+
 
 LATEST_LEVEL: Final = max(ClusterLevel)
 """The highest level that this release supports, and that of a new cluster."""

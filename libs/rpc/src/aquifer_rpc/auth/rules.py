@@ -112,7 +112,7 @@ _SERVICES: Final = {
         "OnStopPartitions": Rule(_BROKER | _MANAGER),
         "IsReady": Rule(_BROKER | _MANAGER),
         "GetEarliestLogOffset": Rule(_ANY | _REPLICA),
-        "UpdateEarliestLogOffset": Rule(_MANAGER | _OPERATOR, audited=True),
+        "UpdateEarliestLogOffset": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "ListRetentionCandidates": Rule(_ANY),
         "SummarizePartitions": Rule(_ANY),
         "WatchPartition": Rule(_ANY),
@@ -265,6 +265,11 @@ _SERVICES: Final = {
         "RecordTrashedEnds": Rule(_OPERATOR, audited=True),
         "ReportLocalLogs": Rule(_BROKER),
         "ReportLocalLogsInParts": Rule(_BROKER),
+    },
+    "aquifer.metadata.v1.AwaitedManifestService": {
+        "AwaitManifest": Rule(_BROKER | _OPERATOR),
+        "ClaimManifestTurn": Rule(_MANAGER),
+        "EndManifestTurn": Rule(_MANAGER),
     },
     "aquifer.metadata.v1.RosterService": {
         "ReportProcess": Rule(_BROKER | _COORDINATOR | _MANAGER),

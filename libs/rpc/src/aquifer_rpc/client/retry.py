@@ -9,7 +9,11 @@ from aquifer_core.runtime.backoff import Backoff
 
 from aquifer_rpc.settings import GrpcClientSettings
 
-_NEED_OPERATOR: Final = (ErrorReason.DATABASE_OUTDATED, ErrorReason.CLUSTER_MISMATCH)
+_NEED_OPERATOR: Final = (
+    ErrorReason.DATABASE_OUTDATED,
+    ErrorReason.CLUSTER_MISMATCH,
+    ErrorReason.CHANGE_NOT_IN_BUCKET,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

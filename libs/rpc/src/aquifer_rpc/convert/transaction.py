@@ -17,6 +17,7 @@ _SCALARS: Final = (
     "started_ms",
     "updated_ms",
     "coordinator_epoch",
+    "decided_epoch",
     "version",
     "last_ended",
 )

@@ -15,11 +15,13 @@ class GuardedCall:
 
     Attributes:
         name: The method without its service.
+        request: The message, or the iterator of a stream of them.
         is_viewer: The caller may change nothing, so its headers must have no effect either.
     """
 
     name: str
     context: grpc.aio.ServicerContext[Any, Any]
+    request: Any = None
     is_viewer: bool = False
 
     def headers(self) -> Mapping[str, str]:

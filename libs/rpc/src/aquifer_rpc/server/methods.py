@@ -130,7 +130,7 @@ class ServedMethods(grpc.GenericRpcHandler):
             if guard is None:
                 return behavior(request, context)
             return guard.unary(
-                _guarded(method, context, access), lambda: behavior(request, context)
+                _guarded(method, request, context, access), lambda: behavior(request, context)
             )
 
         return self._rebuilt(auditing_changes(method, call), method, handler)
@@ -148,7 +148,7 @@ class ServedMethods(grpc.GenericRpcHandler):
                 await answers
                 return
             if guard is not None:
-                answers = guard.stream(_guarded(method, context, access), answers)
+                answers = guard.stream(_guarded(method, request, context, access), answers)
             write = context.write
             async with AsyncExitStack() as stack:
                 if hasattr(answers, "aclose"):
@@ -265,10 +265,11 @@ class ServedMethods(grpc.GenericRpcHandler):
         return made
 
 
-def _guarded(method: str, context: Context, access: CallAccess | None) -> GuardedCall:
+def _guarded(method: str, request: Any, context: Context, access: CallAccess | None) -> GuardedCall:
     return GuardedCall(
         name=method.rpartition("/")[2],
         context=context,
+        request=request,
         is_viewer=serves_read_replica() or (access is not None and access.is_viewer),
     )
 

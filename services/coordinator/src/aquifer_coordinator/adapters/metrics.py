@@ -46,7 +46,7 @@ class Gauges:
             max((shard.journal.unsaved_bytes for shard in served), default=0),
             {},
         )
-        age_s = max((shard.journal.unmirrored_s for shard in served), default=0)
+        age_s = max((shard.journal.mirror.unmirrored_s for shard in served), default=0)
         yield semconv.COORDINATOR_MIRROR_AGE, age_s, {}
         results = [shard.sequencer.results for shard in served]
         results += [tail.results for tail in followed]

@@ -208,6 +208,7 @@ class Ownership:
                 term.lose("brokers cannot reach this coordinator, but can reach another")
             elif term.shard is not None and not term.is_over:
                 term.shard.advance(shards.wal_epoch, shards.wal_floor)
+                term.shard.journal.mirror.shard_count = len(shards.shards)
         self._has_several = len(shards.shards) > 1
         # Without candidates, every coordinator has an impediment.
         plan = make_plan(shards.shards, shards.candidates or {claim.address: frozenset()})

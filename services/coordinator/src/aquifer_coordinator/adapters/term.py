@@ -129,7 +129,7 @@ class Term:
         await _handover_step("mirror", self._write_mirror)
         await self._running.aclose()
         if self.shard is not None:
-            await self.shard.loader.close()
+            await self.shard.stop()
 
     async def _take_over(self) -> None:
         if (tail := self._tail) is None:
@@ -150,7 +150,7 @@ class Term:
                 try:
                     await shard.take_over(tail)
                 except BaseException:
-                    await shard.loader.close()
+                    await shard.stop()
                     raise
         except Exception as error:
             self.failure = f"the takeover has failed: {error}"
@@ -179,7 +179,7 @@ class Term:
         if self.shard is not None:
             try:
                 with foreground():
-                    await self.shard.journal.mirror()
+                    await self.shard.journal.mirror.flush()
             except AquiferError as error:
                 self.failure = f"it cannot write the journal's mirror: {error.message}"
                 raise

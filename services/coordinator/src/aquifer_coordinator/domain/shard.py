@@ -100,7 +100,7 @@ class Shard:
             self.sequencer,
             ports.store,
             ports.mirror,
-            awaits_mirror=options.await_mirror,
+            always_awaits_mirror=options.await_mirror,
             tracing=tracing,
             on_work=write_soon,
             on_published=self.feed.on_published,
@@ -133,8 +133,7 @@ class Shard:
             self.sequencer.replay(written.wal_epoch, written.entries())
             self.journal.inherit(written)
             await asyncio.sleep(0)
-        if self.journal.awaits_mirror:
-            await self.journal.mirror()
+        await self.journal.secure_inherited()
         self.loader.request_producers(self.sequencer.unapplied(), is_urgent=False)
 
     @property
@@ -193,6 +192,11 @@ class Shard:
         self.journal.close()
         self.feed.end_sessions(idle_s=0)
 
+    async def stop(self) -> None:
+        """Ends the shard's tasks."""
+        await self.loader.close()
+        await self.journal.mirror.close()
+
     async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
         """Assigns offsets to batches, and returns their results once those are durable. `ids` maps producer ids to transactional ids.
 
@@ -201,6 +205,7 @@ class Shard:
         """
         sequencer, keys = self.sequencer, [commit.key for commit in commits]
         self.batches += len(commits)
+        self.journal.mirror.count_file()
         with self._admit(len(commits)), self._holding(keys):
             batches = [parse_placeholder(commit.placeholder) for commit in commits]
             await self._learn_epoch(commits)
@@ -285,10 +290,10 @@ class Shard:
         with self._admit(len(keys)), self._holding(keys):
             await self._load(keys)
             logs = list(map(self.sequencer.logs.get, keys))
-            await self.journal.flush()
+            await (self.journal.flush() if mirrored else self.journal.confirm())
         ends = [-1 if log is None else log.published.end_offset for log in logs]
         if mirrored:
-            await (self.journal.mirror_paced() if paced else self.journal.mirror())
+            await (self.journal.mirror.flush_paced() if paced else self.journal.mirror.flush())
         return ends
 
     async def _learn_epoch(self, commits: Sequence[Commit]) -> None:

@@ -1,9 +1,8 @@
-"""Copies the cluster manifest from the metadata service to the object store."""
+"""Copies the cluster manifest from the metadata service to the object store, for the changes that no request waits for."""
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -20,24 +19,22 @@ from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifest
 from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_client.journal.mirror import GrpcJournalMirror
-from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
+from aquifer_core.cluster_metadata.recovery import split_manifest
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.health.findings import Finding, FindingCode, Severity
-from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
+from aquifer_rpc.client.calls import call_unary, call_upload
+from aquifer_rpc.cluster_manifests import ExportedManifest, export_manifest
 
 logger = structlog.get_logger(__name__)
 
 
-_MIRROR_WAITS_S: Final = (0.3, 0.7, 1.0, 3.0, 0.0)
 _CLEANUP_INTERVAL_S: Final = 3600.0
 _REWRITE_INTERVAL_S: Final = 24 * 3600.0
 """An unchanged manifest is written again this often, and at each start, in case the stored one is damaged."""
 _STANDBY_DELAY: Final = 1.1
 """A writer steps in when another's last manifest is this many intervals old."""
-_EXPORT_S: Final = 600.0
 _LAST_WRITE_S: Final = 2.0
 _WARNING_PERCENT: Final = 80
 
@@ -58,6 +55,7 @@ class ManifestWriter:
         self._recovery = ClusterRecoveryServiceStub(metadata)
         self._manifests = ClusterManifestServiceStub(storage)
         self._store = RemoteStoreServiceStub(metadata)
+        self._metadata = metadata
         self._storage = storage
         self._clock = clock
         self._interval_s = interval_s
@@ -151,24 +149,18 @@ class ManifestWriter:
             return turn_s
         if not stored:
             await self._admit(cluster_id, store_is_used=bool(listing.manifests))
-        request = recovery_pb2.ExportManifestRequest(
-            cluster_id=cluster_id,
-            stored_sequence=stored,
-            skip_unchanged=now_s < self._rewrite_due_s,
-            accepts_summary=True,
-            accepts_shards=True,
+        exported = await export_manifest(
+            self._metadata, cluster_id, stored, skip_unchanged=now_s < self._rewrite_due_s
         )
-        responses = call_stream(self._recovery.ExportManifest, request, deadline_s=_EXPORT_S)
-        async with aclosing(responses):
-            first, data = await join_manifest(responses)
-        if first is None:
+        if exported is None:
             return None
+        first, data = exported
         self._last_export, self._used_percent = (
             _Export(first.sequence, -math.inf),
             first.used_percent,
         )
         if data:
-            await self._put(cluster_id, first, data)
+            await self._put(cluster_id, exported)
             self._rewrite_due_s = now_s + _REWRITE_INTERVAL_S
         elif not first.is_unchanged:
             logger.error("cluster_manifest_too_large", used_percent=first.used_percent)
@@ -190,12 +182,10 @@ class ManifestWriter:
             )
             await call_unary(self._manifests.DeleteHandOvers, obsolete)
 
-    async def _put(
-        self, cluster_id: str, first: recovery_pb2.ExportManifestResponse, data: bytes
-    ) -> None:
-        await self._await_mirror(
-            cluster_id, {FIRST_SHARD: first.journal_sequence, **first.other_journal_sequences}
-        )
+    async def _put(self, cluster_id: str, exported: ExportedManifest) -> None:
+        first, data = exported
+        mirror = GrpcJournalMirror(self._storage, cluster_id)
+        await exported.await_mirror(mirror.objects, self._clock)
 
         async def parts() -> AsyncIterator[manifest_pb2.PutManifestRequest]:
             for part in split_manifest(data):
@@ -215,21 +205,3 @@ class ManifestWriter:
             if not storage.verifies_store:
                 request = AdmitNewClusterRequest(cluster_id=cluster_id, store_is_used=store_is_used)
                 await call_unary(self._store.AdmitNewCluster, request)
-
-    async def _await_mirror(self, cluster_id: str, sequences: Mapping[int, int]) -> None:
-        """Waits until each shard is mirrored up to its sequence, so that no rebuild restores a transaction's group offsets without its markers."""
-        mirror = GrpcJournalMirror(self._storage, cluster_id)
-        awaited = {shard: sequence for shard, sequence in sequences.items() if sequence}
-        for wait_s in _MIRROR_WAITS_S:
-            if awaited:
-                for name in await mirror.objects():
-                    if name.last_sequence >= awaited.get(name.shard, math.inf):
-                        del awaited[name.shard]
-            if not awaited:
-                return
-            await self._clock.sleep(wait_s)
-        shard, sequence = min(awaited.items())
-        raise UnavailableError(
-            f"the cluster manifest waits for round {sequence} of the journal to be mirrored, in shard {shard};"
-            " start a batch coordinator"
-        )

@@ -98,7 +98,10 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         self, request: pb.ExportManifestRequest, context: object
     ) -> AsyncIterator[pb.ExportManifestResponse]:
         export = await self._store.export(
-            request.cluster_id, request.stored_sequence, skip_unchanged=request.skip_unchanged
+            request.cluster_id,
+            request.stored_sequence,
+            skip_unchanged=request.skip_unchanged,
+            is_awaited=request.is_awaited,
         )
         if export.used_percent >= 100 and not request.accepts_summary:
             raise InvalidRequestError(

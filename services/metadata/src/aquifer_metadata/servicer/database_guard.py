@@ -25,7 +25,7 @@ _NO_NEW_POSITION: Final = (
     # An idle or waiting process repeats these. Their loss is harmless, and must not cost a rebuild.
     *("Heartbeat", "ClaimBrokerId", "ClaimShards", "ReportClock", "ReportLocalLogs"),
     *("ExpireTransactions", "ApplyWalReport", "AdmitNewCluster", "ReportKafka", "ClaimKafka"),
-    *("ReportReadReplica", "RecordKnownBounds", "ClaimLinks"),
+    *("ReportReadReplica", "RecordKnownBounds", "ClaimLinks", "AwaitManifest", "EndManifestTurn"),
     # These commit a position themselves, except in a dry run.
     *("RestoreCluster", "CompleteSegmentRebuild", "AppendRound"),
 )
@@ -56,7 +56,13 @@ _FOLLOWED_BY_REPLICAS: Final = frozenset(
 )
 _CHANGE_HISTORY: Final = frozenset({"RestoreCluster", "AdmitNewCluster"})
 _MAY_MARK_OUTDATED: Final = frozenset(
-    {"ReportLocalLogs", "ReportLocalLogsInParts", "ExportManifest", "RequireRound"}
+    {
+        "ReportLocalLogs",
+        "ReportLocalLogsInParts",
+        "ExportManifest",
+        "ClaimManifestTurn",
+        "RequireRound",
+    }
 )
 
 

@@ -62,15 +62,15 @@ class JournalServicer(JournalServiceServicer):
     ) -> pb.AppendRoundResponse:
         previous = Head(request.previous.sequence, request.previous.hash)
         lease = lease_from_pb(request.lease)
-        await self._store.append(lease, previous, _one_round(request.round))
-        return pb.AppendRoundResponse()
+        is_protected = await self._store.append(lease, previous, _one_round(request.round))
+        return pb.AppendRoundResponse(is_protected=is_protected)
 
     async def SyncJournalHead(
         self, request: pb.SyncJournalHeadRequest, context: object
     ) -> pb.SyncJournalHeadResponse:
         head = Head(request.head.sequence, request.head.hash)
-        await self._store.append(lease_from_pb(request.lease), head, None)
-        return pb.SyncJournalHeadResponse()
+        is_protected = await self._store.append(lease_from_pb(request.lease), head, None)
+        return pb.SyncJournalHeadResponse(is_protected=is_protected)
 
     async def RequireRound(
         self, request: pb.RequireRoundRequest, context: object

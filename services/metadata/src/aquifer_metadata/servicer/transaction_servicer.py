@@ -5,17 +5,20 @@ from collections.abc import AsyncIterator
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import TopicPartition
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceServicer
-from aquifer_core.cluster_metadata.transactions import TransactionLog
+from aquifer_core.cluster_metadata.transactions import PREPARED, TransactionLog
 from aquifer_rpc.convert.cluster import coordination_of, group_offset_from_pb
 from aquifer_rpc.convert.transaction import producer_from_pb, transaction_from_pb, transaction_to_pb
 from aquifer_rpc.group_pages import pages
+
+from aquifer_metadata.domain.recovery.awaited import AwaitedManifests
 
 
 class TransactionServicer(TransactionServiceServicer):
     """Serves a TransactionLog."""
 
-    def __init__(self, log: TransactionLog) -> None:
+    def __init__(self, log: TransactionLog, manifests: AwaitedManifests) -> None:
         self._log = log
+        self._manifests = manifests
 
     async def AcquireTransaction(
         self, request: pb.AcquireTransactionRequest, context: object
@@ -36,8 +39,10 @@ class TransactionServicer(TransactionServiceServicer):
     async def PutTransaction(
         self, request: pb.PutTransactionRequest, context: object
     ) -> pb.PutTransactionResponse:
-        version = await self._log.put(transaction_from_pb(request.transaction))
-        return pb.PutTransactionResponse(version=version)
+        state = transaction_from_pb(request.transaction)
+        stored = await self._log.put(state)
+        is_exposed = await self._manifests.is_exposed(is_exact=state.phase in PREPARED)
+        return pb.PutTransactionResponse(version=stored.version, is_exposed=is_exposed)
 
     async def ListTransactions(
         self, request: pb.ListTransactionsRequest, context: object

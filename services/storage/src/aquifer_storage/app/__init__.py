@@ -35,6 +35,7 @@ from aquifer_rpc.server.probing import OverlappingProbe, Probe
 from pydantic import SecretStr
 
 from aquifer_storage import __version__
+from aquifer_storage.adapters.awaited_manifests import AwaitedManifestWriter
 from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
 from aquifer_storage.adapters.cloud.store import CloudObjectStore
 from aquifer_storage.adapters.disk_cache.cache import DiskCache
@@ -248,10 +249,11 @@ async def running_server(
             key_ring=ring,
             scanning=LimitedObjectStore(objects, limits, Work.VERIFY),
         )
+        manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
         server.add(
             add_ClusterManifestServiceServicer_to_server,
             ClusterManifestServicer(
-                ClusterManifests(objects, settings.key_prefix, storage.require_identity),
+                manifests,
                 Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only),
                 mirrors,
                 kept_starts,
@@ -285,6 +287,11 @@ async def running_server(
         if not settings.read_only:
             require = storage.require_identity
             for loop in (
+                *(
+                    AwaitedManifestWriter(source, manifests, mirrors, require).loops
+                    if source
+                    else ()
+                ),
                 trash_purging(purge, require),
                 kept_start_copying(kept_starts),
                 upload_sweeping(settings, backend, require),

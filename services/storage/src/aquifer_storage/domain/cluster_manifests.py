@@ -1,7 +1,7 @@
 """Cluster manifests: immutable objects, numbered per cluster."""
 
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -16,6 +16,7 @@ from aquifer_storage.domain.ports import ObjectStore
 logger = structlog.get_logger(__name__)
 
 _KEPT: Final = 3
+_SPACING_MS: Final = 30_000
 _NAME: Final = re.compile(r"([\w-]{1,128})/(0[0-8]\d{18})\.json\.gz", re.ASCII)
 
 
@@ -45,16 +46,24 @@ class ClusterManifests:
         self._prefix = f"{key_prefix}{INTERNAL_FOLDER}{folder}/"
 
     async def put(self, cluster_id: str, sequence: int, data: bytes) -> bool:
-        """Writes a manifest unless it exists, then deletes the cluster's oldest ones. Returns whether this data is the newest."""
+        """Calls `create` and then `prune`. Returns whether this data is the newest."""
+        is_new = await self.create(cluster_id, sequence, data)
+        return await self.prune(cluster_id) <= sequence and is_new
+
+    async def create(self, cluster_id: str, sequence: int, data: bytes) -> bool:
+        """Writes a manifest unless it exists, and returns whether it did."""
         await self._require_identity()
-        is_new = await self._objects.create(self._key(cluster_id, sequence), data)
+        return bool(await self._objects.create(self._key(cluster_id, sequence), data))
+
+    async def prune(self, cluster_id: str) -> int:
+        """Deletes a cluster's surplus manifests, and returns the highest sequence number. Call it only after `create`."""
         own = [manifest for manifest in await self.stored() if manifest.cluster_id == cluster_id]
-        for old in own[_KEPT:]:
+        if keys := [self._key(cluster_id, old.sequence) for old in _surplus(own)]:
             try:
-                await self._objects.delete([self._key(cluster_id, old.sequence)])
+                await self._objects.delete(keys)
             except AquiferError as error:  # the new one is written, and the next write tries again
-                logger.warning("cluster_manifest_kept", sequence=old.sequence, error=error.message)
-        return bool(is_new) and all(each.sequence <= sequence for each in own)
+                logger.warning("cluster_manifest_kept", error=error.message)
+        return own[0].sequence if own else 0
 
     async def get(self, cluster_id: str, sequence: int) -> bytes:
         return await self._objects.get(self._key(cluster_id, sequence))
@@ -75,3 +84,16 @@ class ClusterManifests:
                 f"invalid cluster id {cluster_id!r} or sequence number {sequence}"
             )
         return self._prefix + name
+
+
+def _surplus(newest_first: Sequence[StoredManifest]) -> list[StoredManifest]:
+    """Returns all but the three newest manifests, and the last three of a chain whose members are half a minute apart.
+
+    Transactions can cause many manifests in a second. A replica of the bucket gets writes and deletions late and in any order, so
+    it might have none of those at a given moment.
+    """
+    spaced: list[StoredManifest] = []
+    for manifest in reversed(newest_first):
+        if not spaced or manifest.modified_ms - spaced[-1].modified_ms >= _SPACING_MS:
+            spaced.append(manifest)
+    return [manifest for manifest in newest_first[_KEPT:] if manifest not in spaced[-_KEPT:]]

@@ -2,18 +2,20 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Container
+from collections.abc import Collection, Container
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import structlog
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError, UnavailableError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, ApiHandler
+from aquifer_broker.log.tail.log import Tail
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -25,6 +27,7 @@ from aquifer_broker.replication.source_log import Positions
 logger = structlog.get_logger(__name__)
 
 _TO_HIGH_WATERMARK = -1
+_CONCURRENT_WRITES = 16
 
 _Key = tuple[str, int]
 
@@ -46,7 +49,7 @@ class DeleteRecordsHandler(ApiHandler):
     """Handles DeleteRecords v0 to v2."""
 
     async def __call__(self, call: Call) -> Answer:
-        """Raises log starts durably and waits for the followers; remote data is deleted later."""
+        """Raises log starts durably and waits for the followers and the bucket; remote data is deleted later."""
         deadline_s = asyncio.get_running_loop().time() + millis(call.body.timeout) / 1000
         # As in Kafka, the last offset of a repeated partition counts.
         offsets = {
@@ -70,6 +73,14 @@ class DeleteRecordsHandler(ApiHandler):
         await self._services.logs.declare_starts(starts)
         results |= await self._delete_in_journal(admitted[Sequencer.BATCH_COORDINATOR])
         results |= await self._delete_at_leaders(admitted[Sequencer.LEADER], call, deadline_s)
+        deleted = {
+            key: deletion
+            for deletions in admitted.values()
+            for key, deletion in deletions.items()
+            if not isinstance(results[key], ErrorCode) and deletion.partition.log.tiering_enabled
+        }
+        if deleted and not await self._reach_bucket(deleted.values(), deadline_s):
+            results |= dict.fromkeys(deleted, ErrorCode.request_timed_out)
 
         def answer(topic: Any) -> dict[str, Any]:
             indexes = (partition.partition_index for partition in topic.partitions)
@@ -100,6 +111,32 @@ class DeleteRecordsHandler(ApiHandler):
         elif not 0 <= offset <= log.high_watermark:
             return ErrorCode.offset_out_of_range
         return _Deletion(hosted, hosted.leader_epoch, offset)
+
+    async def _reach_bucket(
+        self, deletions: Collection[_Deletion[Partition]], deadline_s: float
+    ) -> bool:
+        """Returns whether the bucket has the new log starts, so that no rebuild brings the records back.
+
+        The deletions take effect in any case, so disks can be freed while the store is down.
+        """
+        remote, writes = self._services.remote, asyncio.Semaphore(_CONCURRENT_WRITES)
+
+        async def record(deletion: _Deletion[Partition]) -> None:
+            log = deletion.partition.log
+            if isinstance(log, Tail) and log.journal is not None:
+                await log.journal.await_mirror()
+            elif remote is not None:
+                async with writes:
+                    await remote.record_log_start(log, deletion.leader_epoch)
+
+        try:
+            async with asyncio.timeout_at(deadline_s):
+                await gather_all(map(record, deletions))
+                await self._services.metadata.await_manifest()
+        except (AquiferError, TimeoutError) as error:
+            logger.warning("deletion_not_in_bucket", error=str(error) or "timed out")
+            return False
+        return True
 
     async def _delete_in_journal(self, deletions: dict[_Key, _Deletion[Partition]]) -> _Results:
         """Raises the log starts concurrently, so that they reach the journal together."""

@@ -49,7 +49,7 @@ _REMEMBERED_SCANS: Final = 4096
 class TieredRemoteLog:
     """Implements `handlers.remote_log.RemoteLog`.
 
-    Only searches by time need `metadata`, and only transactional records need `outcomes`. A read replica has no `announcer`.
+    Only searches by time and DeleteRecords need `metadata`, and only transactional records need `outcomes`. A read replica has no `announcer`.
     """
 
     def __init__(
@@ -253,6 +253,13 @@ class TieredRemoteLog:
             and segment.start_offset < log.local_log_start_offset
         }
         return sorted(timestamps, reverse=True)
+
+    async def record_log_start(self, log: Log, leader_epoch: int) -> None:
+        """Returns once the segments' metadata has the log's start."""
+        if self._metadata is not None and log.log_start_offset:
+            await self._metadata.update_earliest_log_offset(
+                log.topic_id_partition, log.log_start_offset, leader_epoch
+            )
 
     def log_start_raised(self, log: Log, leader_epoch: int) -> None:
         """Schedules the remote cleanup after DeleteRecords has moved the log start, and does not wait for it."""

@@ -271,6 +271,7 @@ class ExportManifestRequest(_message.Message):
     SKIP_UNCHANGED_FIELD_NUMBER: _builtins.int
     ACCEPTS_SUMMARY_FIELD_NUMBER: _builtins.int
     ACCEPTS_SHARDS_FIELD_NUMBER: _builtins.int
+    IS_AWAITED_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id from `DescribeRecovery`."""
     stored_sequence: _builtins.int
@@ -281,6 +282,8 @@ class ExportManifestRequest(_message.Message):
     """If the manifest is too large, send one message with `used_percent` and no data, instead of an error."""
     accepts_shards: _builtins.bool
     """The caller waits for `other_journal_sequences`. Otherwise an export that has some fails."""
+    is_awaited: _builtins.bool
+    """Requests wait for this manifest, so it is exported even if the cluster has no topic."""
     def __init__(
         self,
         *,
@@ -289,10 +292,11 @@ class ExportManifestRequest(_message.Message):
         skip_unchanged: _builtins.bool = ...,
         accepts_summary: _builtins.bool = ...,
         accepts_shards: _builtins.bool = ...,
+        is_awaited: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_shards", b"accepts_shards", "accepts_summary", b"accepts_summary", "cluster_id", b"cluster_id", "skip_unchanged", b"skip_unchanged", "stored_sequence", b"stored_sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_shards", b"accepts_shards", "accepts_summary", b"accepts_summary", "cluster_id", b"cluster_id", "is_awaited", b"is_awaited", "skip_unchanged", b"skip_unchanged", "stored_sequence", b"stored_sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -437,12 +437,15 @@ class WriteShareStateRequest(_message.Message):
     STATE_FIELD_NUMBER: _builtins.int
     TOKEN_FIELD_NUMBER: _builtins.int
     SEQUENCE_FIELD_NUMBER: _builtins.int
+    IS_FIRST_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     """Group id."""
     token: _builtins.int
     """The claim's token."""
     sequence: _builtins.int
     """Increases with each change under the claim."""
+    is_first: _builtins.bool
+    """It is the claim's first write, which may hold the group's first position. The response waits until no rebuild would undo it."""
     @_builtins.property
     def state(self) -> Global___ShareState:
         """The new state."""
@@ -454,10 +457,11 @@ class WriteShareStateRequest(_message.Message):
         state: Global___ShareState | None = ...,
         token: _builtins.int = ...,
         sequence: _builtins.int = ...,
+        is_first: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_id", b"group_id", "sequence", b"sequence", "state", b"state", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_id", b"group_id", "is_first", b"is_first", "sequence", b"sequence", "state", b"state", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -560,12 +560,17 @@ class AppendRoundResponse(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    IS_PROTECTED_FIELD_NUMBER: _builtins.int
+    is_protected: _builtins.bool
+    """The database is known to keep it if its machine is lost. Otherwise reveal it only once the mirror has it."""
     def __init__(
         self,
+        *,
+        is_protected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_protected", b"is_protected"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -607,12 +612,17 @@ class SyncJournalHeadResponse(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    IS_PROTECTED_FIELD_NUMBER: _builtins.int
+    is_protected: _builtins.bool
+    """As in `AppendRoundResponse`, for all rounds up to the head."""
     def __init__(
         self,
+        *,
+        is_protected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_protected", b"is_protected"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -67,6 +67,7 @@ class Transaction(_message.Message):
     COORDINATOR_EPOCH_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     LAST_ENDED_FIELD_NUMBER: _builtins.int
+    DECIDED_EPOCH_FIELD_NUMBER: _builtins.int
     transactional_id: _builtins.str
     """Transactional id."""
     phase: _builtins.str
@@ -89,6 +90,8 @@ class Transaction(_message.Message):
     """Changes with every write; 0 before the first."""
     last_ended: _builtins.bytes
     """Where the id's last completed transaction is in each partition. Only brokers read it; empty if unknown."""
+    decided_epoch: _builtins.int
+    """A coordinator epoch that only this prepared transaction's markers and later ones reach; 0 for none."""
     @_builtins.property
     def producer(self) -> Global___ProducerIdentity:
         """The identity that may use the id."""
@@ -123,10 +126,11 @@ class Transaction(_message.Message):
         coordinator_epoch: _builtins.int = ...,
         version: _builtins.int = ...,
         last_ended: _builtins.bytes = ...,
+        decided_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["marker_producer", b"marker_producer", "previous_producer", b"previous_producer", "producer", b"producer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_version", b"cluster_version", "coordinator_epoch", b"coordinator_epoch", "has_offsets", b"has_offsets", "last_ended", b"last_ended", "marker_producer", b"marker_producer", "partitions", b"partitions", "phase", b"phase", "previous_producer", b"previous_producer", "producer", b"producer", "started_ms", b"started_ms", "timed_out", b"timed_out", "timeout_ms", b"timeout_ms", "transactional_id", b"transactional_id", "updated_ms", b"updated_ms", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_version", b"cluster_version", "coordinator_epoch", b"coordinator_epoch", "decided_epoch", b"decided_epoch", "has_offsets", b"has_offsets", "last_ended", b"last_ended", "marker_producer", b"marker_producer", "partitions", b"partitions", "phase", b"phase", "previous_producer", b"previous_producer", "producer", b"producer", "started_ms", b"started_ms", "timed_out", b"timed_out", "timeout_ms", b"timeout_ms", "transactional_id", b"transactional_id", "updated_ms", b"updated_ms", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -265,16 +269,20 @@ class PutTransactionResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     VERSION_FIELD_NUMBER: _builtins.int
+    IS_EXPOSED_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """The new version."""
+    is_exposed: _builtins.bool
+    """The loss of the database's machine could undo the write, and a rebuild would follow. Only for a prepared state is this checked anew."""
     def __init__(
         self,
         *,
         version: _builtins.int = ...,
+        is_exposed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_exposed", b"is_exposed", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -95,7 +95,7 @@ class ClusterManifestServiceServicer:
     """
 
     def PutManifest(self, request_iterator, context):
-        """Writes a manifest and deletes all but the cluster's three newest. An existing manifest is not replaced. Idempotent.
+        """Writes a manifest and deletes the cluster's surplus ones. An existing manifest is not replaced. Idempotent.
 
         Errors: none beyond the service's.
         """

@@ -39,7 +39,7 @@ class ClusterManifestServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ClusterManifestServiceAsyncStub: ...
     PutManifest: _grpc.StreamUnaryMultiCallable[_cluster_manifest_service_pb2.PutManifestRequest, _cluster_manifest_service_pb2.PutManifestResponse]
-    """Writes a manifest and deletes all but the cluster's three newest. An existing manifest is not replaced. Idempotent.
+    """Writes a manifest and deletes the cluster's surplus ones. An existing manifest is not replaced. Idempotent.
 
     Errors: none beyond the service's.
     """
@@ -99,7 +99,7 @@ class ClusterManifestServiceAsyncStub(ClusterManifestServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     PutManifest: _aio.StreamUnaryMultiCallable[_cluster_manifest_service_pb2.PutManifestRequest, _cluster_manifest_service_pb2.PutManifestResponse]  # type: ignore[assignment]
-    """Writes a manifest and deletes all but the cluster's three newest. An existing manifest is not replaced. Idempotent.
+    """Writes a manifest and deletes the cluster's surplus ones. An existing manifest is not replaced. Idempotent.
 
     Errors: none beyond the service's.
     """
@@ -162,7 +162,7 @@ class ClusterManifestServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_cluster_manifest_service_pb2.PutManifestRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_manifest_service_pb2.PutManifestResponse, _abc.Awaitable[_cluster_manifest_service_pb2.PutManifestResponse]]:
-        """Writes a manifest and deletes all but the cluster's three newest. An existing manifest is not replaced. Idempotent.
+        """Writes a manifest and deletes the cluster's surplus ones. An existing manifest is not replaced. Idempotent.
 
         Errors: none beyond the service's.
         """

@@ -412,6 +412,8 @@ group_offset = _table(
     # When the retention started; null until a coordinator that stores its groups has seen the offset.
     Column("retained_from_ms", BigInteger),
     Column("topic_id", Uuid),
+    # True from a first or a lower offset until no rebuild would undo it; otherwise null.
+    Column("is_exposed", Boolean),
     Index("group_offset_by_partition", "topic", "partition"),
 )
 
@@ -473,6 +475,7 @@ transaction_log = _table(
     Column("coordinator_epoch", Integer, nullable=False),
     Column("version", BigInteger, primary_key=True, autoincrement=False),
     Column("last_ended", LargeBinary, nullable=False, server_default=""),
+    Column("decided_epoch", Integer, nullable=False, server_default="0"),
     # A finished transaction has partitions only if a rebuild restored its decision.
     Index(
         "transaction_log_unsettled",
@@ -522,6 +525,16 @@ cluster_recovery = _table(
     Column("storage_claims", Boolean, nullable=False, server_default="false"),
     # The sequence number of the last export, and a digest of its content.
     Column("manifest_digest", Text),
+)
+
+# One row, which a storage service adds; see `recovery.awaited`.
+awaited_manifest = _table(
+    "awaited_manifest",
+    Column("id", SmallInteger, primary_key=True, autoincrement=False),
+    Column("wanted_sequence", BigInteger, nullable=False, server_default="0"),
+    Column("stored_sequence", BigInteger, nullable=False, server_default="0"),
+    Column("overdue_since", DateTime(timezone=True)),
+    Column("claimed_until", DateTime(timezone=True)),
 )
 
 # One row for each rebuild, by the version of its restore. `files` is a `ReadWalFiles`.

@@ -143,9 +143,17 @@ class RecoveryStore(Protocol):
         """Returns the state of recovery."""
 
     async def export(
-        self, cluster_id: str, stored_sequence: int, *, skip_unchanged: bool = False
+        self,
+        cluster_id: str,
+        stored_sequence: int,
+        *,
+        skip_unchanged: bool = False,
+        is_awaited: bool = False,
     ) -> Export:
         """Returns a new sequence number and the manifest, which is empty if nothing should be stored."""
+
+    async def require_exports(self, stored_sequences: Mapping[str, int]) -> None:
+        """Marks the database as outdated, and raises, if the bucket has a manifest of its cluster that it has not exported."""
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
         """Restores the cluster and starts waiting for the brokers' reports."""

@@ -140,8 +140,9 @@ class SqlGroupStateStore:
         return await self._database.write(work)
 
     async def write_share(
-        self, group_id: str, state: ShareState, token: int, sequence: int
+        self, group_id: str, state: ShareState, token: int, sequence: int, *, is_first: bool = False
     ) -> None:
+        del is_first  # The service's guard waits for the bucket.
         row = _key(group_id, state) | _values(state) | {"token": token, "sequence": sequence}
         if not await self._share_updates.replace(row):
             raise ConcurrentUpdateError(f"the share state of {group_id!r} was reset or claimed")

@@ -1,6 +1,6 @@
 """Offsets of consumer groups."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset, TopicPartition
@@ -23,11 +23,24 @@ _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms", "retenti
 _REPLACED = (*_VALUES, "topic_id", "retained_from_ms")
 _COLUMNS = ("group_id", "topic", "partition", *_REPLACED)
 # One statement for all rows, because each statement fires the triggers that mark changes.
+# A rebuild that undoes an offset which only rises makes its group repeat records. One that undoes any other makes the group skip some.
 _COMMIT = text(f"""
-INSERT INTO group_offset ({", ".join(f'"{name}"' for name in _COLUMNS)})
-SELECT * FROM unnest({", ".join(f":{name}" for name in _COLUMNS)})
-ON CONFLICT (group_id, topic, partition) DO UPDATE SET {", ".join(f'"{name}" = excluded."{name}"' for name in _REPLACED)}
+WITH stored AS (
+  INSERT INTO group_offset AS o ({", ".join(f'"{name}"' for name in _COLUMNS)}, is_exposed)
+  SELECT *, true FROM unnest({", ".join(f":{name}" for name in _COLUMNS)})
+  ON CONFLICT (group_id, topic, partition) DO UPDATE SET {", ".join(f'"{name}" = excluded."{name}"' for name in _REPLACED)},
+    is_exposed = nullif(o.is_exposed OR excluded."offset" < o."offset" OR (o."offset" < 0 AND excluded."offset" >= 0)
+      OR o.topic_id <> excluded.topic_id, false)
+  RETURNING is_exposed)
+SELECT bool_or(is_exposed) FROM stored
 """).bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _COLUMNS))
+_KEY = ("group_id", "topic", "partition", "offset")
+_SECURED = text(f"""
+UPDATE group_offset SET is_exposed = NULL WHERE ctid = ANY (ARRAY(
+  SELECT o.ctid FROM group_offset o JOIN unnest({", ".join(f":{name}" for name in _KEY)}) n (group_id, topic, partition, "offset")
+    USING (group_id, topic, partition, "offset")
+  WHERE is_exposed FOR UPDATE OF o SKIP LOCKED))
+""").bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _KEY))
 _RESUMED_AT = (
     select(topic_partition.c.resumed_at)
     .join(topic, topic.c.topic_id == topic_partition.c.topic_id)
@@ -46,14 +59,21 @@ class SqlGroupStore:
     first, and its registration is visible, or the successor waits and writes afterwards.
     """
 
-    def __init__(self, database: Database) -> None:
+    def __init__(
+        self, database: Database, secure_position: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        """`secure_position` returns once no rebuild would undo what is committed."""
+        self._secure_position = secure_position
         self._database = database
         self._due = offset_expiry.DueOffsetFinder(database)
 
     async def commit(
         self, group_id: str, offsets: Sequence[GroupOffset], coordinator: Coordination | None = None
     ) -> None:
-        """Writes the rows in a fixed order, to avoid deadlocks."""
+        """Writes the rows in a fixed order, to avoid deadlocks.
+
+        A first or a lower offset stays marked until it is secured, so that the retry of a commit that failed to secure it waits too.
+        """
         latest = {(value.topic, value.partition): value for value in offsets}
         if not latest:
             return
@@ -71,11 +91,14 @@ class SqlGroupStore:
         ]
         columns = {name: [row[name] for row in rows] for name in _COLUMNS}
 
-        async def work(connection: AsyncConnection) -> None:
-            await connection.execute(_COMMIT, columns)
+        async def work(connection: AsyncConnection) -> bool:
+            is_exposed = bool(await connection.scalar(_COMMIT, columns))
             await check_coordination(connection, coordinator)
+            return is_exposed
 
-        await self._database.write(work)
+        if await self._database.write(work) and self._secure_position:
+            await self._secure_position()
+            await self._database.execute(_SECURED, {name: columns[name] for name in _KEY})
 
     async def fetch(
         self,

@@ -9,12 +9,24 @@ from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import (
     PREPARED,
     ProducerIdentity,
+    Stored,
     Transaction,
     TransactionPhase,
 )
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from sqlalchemy import BigInteger, ColumnElement, Row, bindparam, cast, func, select, text, update
+from sqlalchemy import (
+    BigInteger,
+    ColumnElement,
+    Row,
+    bindparam,
+    case,
+    cast,
+    func,
+    select,
+    text,
+    update,
+)
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -35,6 +47,13 @@ _PAGE_SIZE: Final = 100
 _EXPIRY_BATCH: Final = 10_000
 _COLUMNS: Final = transaction_log.c
 _PRODUCERS: Final = ("producer", "previous_producer", "marker_producer")
+IS_PREPARED: Final = _COLUMNS.phase.in_([phase.value for phase in PREPARED])
+TAKEOVER: Final = {
+    "coordinator_epoch": _COLUMNS.coordinator_epoch + 1,
+    "decided_epoch": case((IS_PREPARED, _COLUMNS.coordinator_epoch + 1), else_=0),
+    "version": _COLUMNS.version + 1,
+}
+"""After this update, the coordinator must write every marker again, in a higher epoch, before the next transaction."""
 _EXPIRE: Final = text(f"""
 DELETE FROM transaction_log WHERE ctid = ANY (ARRAY(
   SELECT ctid FROM transaction_log WHERE NOT ({UNFINISHED_TRANSACTION}) AND updated_ms < :before_ms
@@ -108,7 +127,7 @@ class SqlTransactionLog:
         statement = (
             update(transaction_log)
             .where(_is_row_of(transactional_id))
-            .values(coordinator_epoch=_COLUMNS.coordinator_epoch + 1, version=_COLUMNS.version + 1)
+            .values(TAKEOVER)
             .returning(transaction_log)
         )
 
@@ -125,7 +144,7 @@ class SqlTransactionLog:
         )
         return transaction_from_row(rows[0]) if rows else None
 
-    async def put(self, transaction: Transaction) -> int:
+    async def put(self, transaction: Transaction) -> Stored:
         expected, key = transaction.version, transaction.transactional_id
         resolves_offsets = transaction.has_offsets and transaction.phase in PREPARED
 
@@ -153,7 +172,7 @@ class SqlTransactionLog:
             raise ConcurrentUpdateError(
                 f"transactional id {key!r} is no longer at version {expected}"
             )
-        return written
+        return Stored(written)
 
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
         query = select(transaction_log).order_by(_COLUMNS.transactional_id).limit(_PAGE_SIZE)

@@ -50,6 +50,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     journal_shard,
 )
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KEEPS_WAL_FILES
+from aquifer_metadata.domain.recovery.awaited import Protection
 from aquifer_metadata.domain.rollback import RollbackDetector
 
 _CHECKPOINTS: Final = 0x4A524E4C
@@ -222,7 +223,13 @@ _TRIM: Final = text(
 class SqlJournalStore:
     """Implements `JournalStore`. With a detector, its position covers each round that is appended."""
 
-    def __init__(self, database: Database, detector: RollbackDetector | None = None) -> None:
+    def __init__(
+        self,
+        database: Database,
+        detector: RollbackDetector | None = None,
+        protection: Protection | None = None,
+    ) -> None:
+        self._protection = protection
         self._detector = detector
         self._database = database
         self._reserved = database.reserved
@@ -261,10 +268,14 @@ class SqlJournalStore:
     async def release(self, lease: Lease) -> None:
         await self._database.execute(_RELEASE, lease._asdict())
 
-    async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
+    async def append(self, lease: Lease, previous: Head, added: Round | None) -> bool:
         if added is None:
             await self._require_head(lease, previous)
-            return
+        else:
+            await self._add(lease, previous, added)
+        return self._protection is not None and await self._protection.protects_commits()
+
+    async def _add(self, lease: Lease, previous: Head, added: Round) -> None:
         if added.previous != previous:
             raise InvalidRequestError("the round does not follow the given head")
         values = lease._asdict() | {

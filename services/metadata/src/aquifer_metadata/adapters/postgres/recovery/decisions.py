@@ -1,16 +1,16 @@
 """Keeps the outcome of a transaction until its markers would survive the loss of the database.
 
 A commit publishes its group offsets before any marker exists. A manifest with those offsets must therefore wait for the markers,
-or carry the decision. A restore turns each decision into a complete transaction under an id of its own, which expires like any other.
+or carry the decision, which needs a coordinator epoch of its own. A coordinator that waits for the manifest chooses one beforehand.
+A restore turns each decision into a complete transaction under an id of its own, which expires like any other.
 """
 
 import asyncio
 from collections.abc import Container, Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.transactions import (
     COMPLETED,
-    PREPARED,
     Decision,
     ProducerIdentity,
     Transaction,
@@ -22,6 +22,8 @@ from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.coordination.transaction_log import (
+    IS_PREPARED,
+    TAKEOVER,
     transaction_from_row,
     transaction_values,
 )
@@ -30,7 +32,6 @@ from aquifer_metadata.adapters.postgres.tables import transaction_log
 
 _COLUMNS: Final = transaction_log.c
 _ID_PREFIX: Final = "aquifer-recovered-"
-_IS_PREPARED: Final = _COLUMNS.phase.in_([phase.value for phase in PREPARED])
 _IS_RECOVERED: Final = _COLUMNS.phase.in_([phase.value for phase in COMPLETED.values()]) & (
     text("partitions <> '[]'")
 )
@@ -57,9 +58,26 @@ class StoredDecision(BaseModel):
         return Decision(**self.model_dump(exclude={"partitions", "last_ended"}))
 
 
-async def prepared_transactions(connection: AsyncConnection) -> Sequence[str]:
-    """Returns a key for each transaction that is decided, and may still lack markers."""
-    return (await connection.scalars(select(_NAME).where(_IS_PREPARED))).all()
+class Prepared(NamedTuple):
+    """The transactions that are decided, and may still lack markers.
+
+    Attributes:
+        decisions: Those with an epoch of their own.
+        others: A key for each of the rest.
+    """
+
+    decisions: list[StoredDecision]
+    others: list[str]
+
+
+async def prepared_transactions(connection: AsyncConnection) -> Prepared:
+    """Returns the prepared transactions."""
+    query = select(transaction_log).where(IS_PREPARED, _COLUMNS.decided_epoch > 0)
+    others = select(_NAME).where(IS_PREPARED, _COLUMNS.decided_epoch == 0)
+    return Prepared(
+        list(map(_stored, await connection.execute(query.order_by(_COLUMNS.transactional_id)))),
+        list(await connection.scalars(others)),
+    )
 
 
 async def has_unmarked_offsets(connection: AsyncConnection) -> bool:
@@ -74,39 +92,24 @@ async def recovered_decisions(connection: AsyncConnection) -> list[StoredDecisio
     return list(map(_stored, await connection.execute(query)))
 
 
-async def await_markers(
-    database: Database, prepared: Sequence[str]
-) -> tuple[list[StoredDecision], dict[int, int]]:
-    """Waits up to a second for prepared transactions to complete.
-
-    Returns:
-        The decisions of the transactions that did not complete, and by shard, the round up to which the markers of the
-        others are written. A shard whose rounds are all mirrored may be left out.
-    """
-    is_awaited = _IS_PREPARED & (any_(literal(list(prepared), ARRAY(Text))) == _NAME)
-    # As in a takeover, the coordinator must write every marker again, in a higher epoch, before the next transaction.
-    fence = (
-        update(transaction_log)
-        .where(is_awaited)
-        .values(coordinator_epoch=_COLUMNS.coordinator_epoch + 1, version=_COLUMNS.version + 1)
-        .returning(transaction_log)
-    )
+async def await_markers(database: Database, keys: Sequence[str]) -> list[StoredDecision]:
+    """Waits up to a second for prepared transactions to complete, and returns the decisions of those that do not."""
+    is_awaited = IS_PREPARED & (any_(literal(list(keys), ARRAY(Text))) == _NAME)
+    fence = update(transaction_log).where(is_awaited).values(TAKEOVER).returning(transaction_log)
 
     async def is_any_left(connection: AsyncConnection) -> bool:
         return bool(await connection.scalar(select(exists().where(is_awaited))))
 
-    decisions = []
     for _ in range(_POLLS):
-        if not prepared or not await database.read(is_any_left):
-            break
+        if not keys or not await database.read(is_any_left):
+            return []
         await asyncio.sleep(_POLL_S)
-    else:
-        decisions = list(
-            map(_stored, await database.write(lambda connection: connection.execute(fence)))
-        )
-    return decisions, {
-        row.shard: row.head_sequence for row in await database.rows(_UNMIRRORED_HEADS)
-    }
+    return list(map(_stored, await database.write(lambda connection: connection.execute(fence))))
+
+
+async def marker_rounds(database: Database) -> dict[int, int]:
+    """Returns, by shard, the round up to which the markers of complete transactions are written. A shard whose rounds are all mirrored may be left out."""
+    return {row.shard: row.head_sequence for row in await database.rows(_UNMIRRORED_HEADS)}
 
 
 async def replace_transactions(
@@ -146,7 +149,7 @@ def _stored(row: Row[Any]) -> StoredDecision:
     return StoredDecision(
         producer_id=state.marker_producer.producer_id,
         producer_epoch=state.batch_epoch,
-        coordinator_epoch=state.coordinator_epoch,
+        coordinator_epoch=state.decided_epoch or state.coordinator_epoch,
         committed=COMPLETED.get(state.phase, state.phase) is TransactionPhase.COMPLETE_COMMIT,
         partitions=sorted(row.partitions),
         last_ended=state.last_ended.hex(),

@@ -169,6 +169,14 @@ class _Acl(BaseModel):
     permission_type: int
 
 
+class Credential(BaseModel):
+    """Identifies a SCRAM credential. Every new password gets a new salt, which a broker tells to whoever begins a login."""
+
+    name: str
+    mechanism: str
+    salt: str
+
+
 class _ClientQuota(BaseModel):
     quota_type: str
     by_user: bool
@@ -186,9 +194,9 @@ class _Link(BaseModel):
 class ClusterManifest(_Header):
     """The cluster metadata that segments cannot supply. Leaders and ISRs are omitted: a stale copy of them is unsafe.
 
-    SCRAM credentials are omitted because the manifest is not encrypted.
-
     Attributes:
+        credentials: The SCRAM credentials that are valid, without their keys, because the manifest is not encrypted.
+            Stored by 0.7.0: a manifest without them.
         brokers: Brokers with disks that are alive or have a replica. Serving a coordinated partition does not count as one.
         excluded_topic_ids: Deleted topics and topics of Apache Kafka clusters, which recovery must not adopt.
         forgotten_ms: Topics that were deleted until then may be missing from `excluded_topic_ids`.
@@ -209,6 +217,7 @@ class ClusterManifest(_Header):
     deleted_topics: list[_DeletedTopic] = []
     erased_topics: list[ErasedTopic] = []
     acls: list[_Acl] = []
+    credentials: list[Credential] | None = None
     client_quotas: list[_ClientQuota] = []
     links: list[_Link] = []
     defaults: dict[str, str] = {}
@@ -305,6 +314,9 @@ SELECT topic_id, partition, start_offset, (
 FROM kept_start JOIN {HOSTED} t USING (topic_id)
 WHERE (start_offset > 0 OR steps <> '[]') AND {{condition}} ORDER BY topic_id, partition
 """
+CREDENTIALS: Final = text(
+    "SELECT name, mechanism, encode(salt, 'hex') AS salt FROM scram_credential ORDER BY name, mechanism"
+)
 _IS_NAMED: Final = "topic_id = ANY(CAST(:topic_ids AS uuid[]))"
 SOME_TOPICS: Final = text(_TOPICS.format(condition=_IS_NAMED))
 SOME_BOUNDS: Final = text(_BOUNDS.format(condition=_IS_NAMED))
@@ -333,6 +345,7 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
     ):
         fields[name] = await rows(text(query.format(condition="true")))
     fields["format"] = format_for(is_sharded=any(map(has_further_shard, fields["topics"])))
+    fields["credentials"] = await rows(CREDENTIALS)
     fields["decisions"] = await recovered_decisions(connection)
     for name, table in (*COPIED_TABLES.items(), ("gaps", tables.offset_gap)):
         if name not in fields:

@@ -37,7 +37,7 @@ _SWEEP_INTERVAL_S: Final = 6 * 3600.0
 _KEYS_PER_STEP: Final = 100
 _ROWS_PER_STEP: Final = 2000
 _SETTINGS: Final = ("broker_configs", "task_pauses", "acls", "client_quotas", "links")
-_MODELS: Final[Mapping[str, type[BaseModel]]] = {
+_MODELS: Final[Mapping[str, type[BaseModel]]] = {"credentials": manifest.Credential} | {
     name: get_args(manifest.ClusterManifest.model_fields[name].annotation)[0]
     for name in (
         "topics",
@@ -240,6 +240,8 @@ class ManifestCache:
             table = manifest.COPIED_TABLES[name]
             rows = await _rows(connection, select(table).order_by(*table.primary_key))
             await self._replace(name, rows, lambda _: ("", ""), [("", "")])
+        rows = await _rows(connection, manifest.CREDENTIALS)
+        await self._replace("credentials", rows, lambda _: ("", ""), [("", "")])
 
     async def _replace(
         self,

@@ -23,7 +23,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
-from aquifer_metadata.adapters.postgres.cluster.access import advance_access, advance_quotas
+from aquifer_metadata.adapters.postgres.cluster.access import (
+    advance_access,
+    advance_quotas,
+    apply_rows,
+)
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, insert_partitions, to_uuid
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import (
@@ -153,8 +157,7 @@ async def restore(
     await connection.execute(
         update(tables.group_offset).where(started.is_not(None)).values({started: None})
     )
-    await advance_access(connection, suspended=True)  # the lost changes may have revoked access
-    await advance_quotas(connection)
+    await _suspend_access(connection, current, newest)
     known_version = max(
         options.owner_version,
         *(source.version for source in (current, newest)),
@@ -167,7 +170,13 @@ async def restore(
             "version": known_version + 2 * RESTORE_VERSION_GAP,
         },
     )
-    for table in (tables.broker, tables.cluster_change, tables.recovery_report):
+    # A storage service that can write adds `awaited_manifest` again, but that of a rehearsal must not be waited for.
+    for table in (
+        tables.broker,
+        tables.cluster_change,
+        tables.recovery_report,
+        tables.awaited_manifest,
+    ):
         await connection.execute(delete(table))
     journaled = {log.topic_id for log in (*result.known_logs, *result.trashed_logs)}
     await replace_transactions(connection, decisions, journaled)
@@ -264,6 +273,25 @@ async def _copy_tables(
         await connection.execute(delete(COPIED_TABLES[name]))
         if rows:
             await connection.execute(insert(COPIED_TABLES[name]), rows)
+
+
+async def _suspend_access(
+    connection: AsyncConnection, current: ClusterManifest, newest: ClusterManifest
+) -> None:
+    """Deletes the credentials of a backup whose users have since been deleted, or have got another password.
+
+    The rest awaits a confirmation, because a replica of the bucket may lack the manifest with the last revocations.
+    """
+    if newest.credentials is not None:
+        valid = {(each.name, each.mechanism, each.salt) for each in newest.credentials}
+        revoked = [
+            (each.name, each.mechanism)
+            for each in current.credentials or ()
+            if (each.name, each.mechanism, each.salt) not in valid
+        ]
+        await apply_rows(connection, tables.scram_credential, revoked, [])
+    await advance_access(connection, suspended=True)
+    await advance_quotas(connection)
 
 
 async def _restore_bounds(connection: AsyncConnection, manifest: ClusterManifest) -> None:

@@ -1,7 +1,7 @@
 """`RecoveryStore` on PostgreSQL."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Final
 
@@ -26,9 +26,12 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.recovery import manifest
+from aquifer_metadata.adapters.postgres.recovery.awaited import DEMAND, HAD_BROKERS
 from aquifer_metadata.adapters.postgres.recovery.completion import adopted_strays, complete
 from aquifer_metadata.adapters.postgres.recovery.decisions import (
+    Prepared,
     await_markers,
+    marker_rounds,
     prepared_transactions,
 )
 from aquifer_metadata.adapters.postgres.recovery.erasures import DUE, start_erasures
@@ -64,7 +67,10 @@ class SqlRecoveryStore:
         *,
         max_partitions: int,
         has_grace: bool = True,
+        are_markers_mirrored: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
+        """While `are_markers_mirrored` returns True, a manifest does not wait for the journal's mirror."""
+        self._are_markers_mirrored = are_markers_mirrored
         self._database = database
         self._signal = signal
         self._fates = fates
@@ -87,13 +93,23 @@ class SqlRecoveryStore:
         )
 
     async def export(
-        self, cluster_id: str, stored_sequence: int, *, skip_unchanged: bool = False
+        self,
+        cluster_id: str,
+        stored_sequence: int,
+        *,
+        skip_unchanged: bool = False,
+        is_awaited: bool = False,
     ) -> ports.Export:
         """Commits the sequence number before it reads the snapshot, so a manifest is newer than any backup with a lower number."""
         async with self._exporting:
             if skip_unchanged and (same := await self._unchanged(cluster_id, stored_sequence)):
                 return same
-            return await self._export(cluster_id, stored_sequence)
+            return await self._export(cluster_id, stored_sequence, is_awaited=is_awaited)
+
+    async def require_exports(self, stored_sequences: Mapping[str, int]) -> None:
+        status = await self.status()
+        if (stored := stored_sequences.get(status.cluster_id, 0)) > status.manifest_sequence:
+            await self.export(status.cluster_id, stored)
 
     async def _unchanged(self, cluster_id: str, stored_sequence: int) -> ports.Export | None:
         """Returns an export without data if the stored manifest is the last export, and a new one would have the same content."""
@@ -108,7 +124,7 @@ class SqlRecoveryStore:
             if last.manifest_digest != f"{stored_sequence}:{encoded.digest}":
                 return None
             # A decision that lacks its markers belongs in the manifest.
-            if await prepared_transactions(connection):
+            if any(await prepared_transactions(connection)):
                 return None
             return ports.Export(
                 stored_sequence,
@@ -119,7 +135,9 @@ class SqlRecoveryStore:
 
         return await self._database.snapshot(work)
 
-    async def _export(self, cluster_id: str, stored_sequence: int) -> ports.Export:
+    async def _export(
+        self, cluster_id: str, stored_sequence: int, *, is_awaited: bool
+    ) -> ports.Export:
         async def advance(connection: AsyncConnection) -> RecoveryState:
             changes = await change_log.begin(connection)
             if changes.cluster_id != cluster_id:
@@ -135,13 +153,9 @@ class SqlRecoveryStore:
                 await save_state(connection, state)
             return state
 
-        async def snapshot(connection: AsyncConnection) -> Sequence[str] | None:
+        async def snapshot(connection: AsyncConnection) -> Prepared | None:
             overtaken = (await load_state(connection)).manifest_sequence != state.manifest_sequence
-            # There are no brokers in a new database, nor during a recovery.
-            had_brokers = exists(tables.broker.select()) | (
-                tables.cluster.c.removed_broker_epoch > 0
-            )
-            if overtaken or not await connection.scalar(select(had_brokers)):
+            if overtaken or not await connection.scalar(text(f"SELECT {HAD_BROKERS}")):
                 return None
             await self._cache.refresh(connection)
             return await prepared_transactions(connection)
@@ -150,10 +164,12 @@ class SqlRecoveryStore:
         if state.outdated:
             raise PreconditionError(OUTDATED, reason=ErrorReason.NOT_READY)
         sequence, prepared = state.manifest_sequence, await self._database.snapshot(snapshot)
-        if prepared is None or not (self._cache.has_topics or stored_sequence):
+        if prepared is None or not (self._cache.has_topics or stored_sequence or is_awaited):
             return ports.Export(sequence)
-        decisions, heads = await await_markers(self._database, prepared)
-        encoded = self._cache.encoded(decisions)
+        late = await await_markers(self._database, prepared.others)
+        is_mirrored = self._are_markers_mirrored and await self._are_markers_mirrored()
+        heads = {} if is_mirrored else await marker_rounds(self._database)
+        encoded = self._cache.encoded([*prepared.decisions, *late])
         if encoded.used_percent >= 100:
             return ports.Export(sequence, used_percent=encoded.used_percent)
         await self._database.execute(
@@ -183,6 +199,7 @@ class SqlRecoveryStore:
 
         result = await self._database.write(work)
         self._signal.changed(CLUSTER)
+        self._signal.changed(DEMAND)
         return result
 
     async def restore_journal(self, part: ports.JournalPart) -> None:

@@ -1,0 +1,102 @@
+"""The calls around the cluster manifest that several services make."""
+
+import math
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
+from aquifer.metadata.v1.awaited_manifest_service_pb2 import AwaitManifestRequest
+from aquifer.metadata.v1.awaited_manifest_service_pb2_grpc import AwaitedManifestServiceStub
+from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer_core.cluster_metadata.recovery import join_manifest
+from aquifer_core.errors import UnavailableError
+from aquifer_core.journal.shards import FIRST_SHARD
+from aquifer_core.journal.store import MirrorObject
+from aquifer_core.ports import Clock
+from aquifer_core.runtime.gathered import RequestBatcher
+
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+
+_MIRROR_WAITS_S: Final = (0.3, 0.7, 1.0, 3.0, 0.0)
+_EXPORT_S: Final = 600.0
+_AWAIT_S: Final = 11.0
+_MAX_BATCH: Final = 100_000
+
+
+class ExportedManifest(NamedTuple):
+    """A manifest, and the first message of its export. `data` is empty if it is unchanged or too large."""
+
+    summary: pb.ExportManifestResponse
+    data: bytes
+
+    async def await_mirror(
+        self, list_objects: Callable[[], Awaitable[Iterable[MirrorObject]]], clock: Clock
+    ) -> None:
+        """Waits until the mirror has the markers behind the manifest's group offsets (rule J9).
+
+        Raises:
+            UnavailableError: It lacks some after five seconds.
+        """
+        rounds = {
+            FIRST_SHARD: self.summary.journal_sequence,
+            **self.summary.other_journal_sequences,
+        }
+        awaited = {shard: sequence for shard, sequence in rounds.items() if sequence}
+        for wait_s in _MIRROR_WAITS_S:
+            if awaited:
+                for name in await list_objects():
+                    if name.last_sequence >= awaited.get(name.shard, math.inf):
+                        del awaited[name.shard]
+            if not awaited:
+                return
+            await clock.sleep(wait_s)
+        shard, sequence = min(awaited.items())
+        raise UnavailableError(
+            f"the cluster manifest waits for round {sequence} of the journal to be mirrored, in shard {shard};"
+            " start a batch coordinator"
+        )
+
+
+async def export_manifest(
+    metadata: Channel,
+    cluster_id: str,
+    stored_sequence: int,
+    *,
+    skip_unchanged: bool = False,
+    is_awaited: bool = False,
+) -> ExportedManifest | None:
+    """Calls `ExportManifest`, and returns None if there is nothing to store."""
+    request = pb.ExportManifestRequest(
+        cluster_id=cluster_id,
+        stored_sequence=stored_sequence,
+        skip_unchanged=skip_unchanged,
+        is_awaited=is_awaited,
+        accepts_summary=True,
+        accepts_shards=True,
+    )
+    responses = call_stream(
+        ClusterRecoveryServiceStub(metadata).ExportManifest, request, deadline_s=_EXPORT_S
+    )
+    async with aclosing(responses):
+        first, data = await join_manifest(responses)
+    return None if first is None else ExportedManifest(first, data)
+
+
+class ManifestWaits:
+    """Calls `AwaitManifest`. Concurrent callers share two calls at most."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._stub = AwaitedManifestServiceStub(channel)
+        self._calls: RequestBatcher[None, None] = RequestBatcher(
+            self._call, most_at_once=2, most_together=_MAX_BATCH
+        )
+
+    async def wait(self) -> None:
+        """Returns once the bucket has every change that was committed before the call."""
+        await self._calls.answer(None)
+
+    async def _call(self, callers: Sequence[None]) -> Sequence[None]:
+        await call_unary(self._stub.AwaitManifest, AwaitManifestRequest(), deadline_s=_AWAIT_S)
+        return callers

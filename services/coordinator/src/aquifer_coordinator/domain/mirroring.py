@@ -1,0 +1,152 @@
+"""Copies a shard's rounds to its mirror in the bucket."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from aquifer_core.concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.write_repeater import WriteRepeater
+from aquifer_core.errors import NotLeaderError
+from aquifer_core.journal.rounds import Round
+from aquifer_core.journal.store import JournalMirror, Lease, MirrorObject
+
+_OBJECT_BYTES: Final = 3 << 20
+# Transactions then cost a shard no more uploads than WAL files cost a broker.
+_PACE_S: Final = 0.25
+_MAX_UPLOADS: Final = 16
+
+
+class Mirroring:
+    """Uploads rounds when it is asked to, and at once if acknowledgements wait for them.
+
+    Every object begins with the oldest round that is not known to be mirrored. Uploads can therefore overlap and end in any order,
+    and still leave no hole. A further upload runs beside others only once the shard has had its share of a WAL file for it, so that
+    all shards together need no more such uploads than the brokers do.
+
+    Attributes:
+        shard_count: The number of the cluster's shards.
+    """
+
+    def __init__(
+        self, lease: Lease, mirror: JournalMirror, on_mirrored: Callable[[], None]
+    ) -> None:
+        self.shard_count = 1
+        self._lease = lease
+        self._mirror = mirror
+        self._on_mirrored = on_mirrored
+        self._now_s = asyncio.get_running_loop().time
+        self._rounds: deque[tuple[Round, float]] = deque()
+        self._tasks = TaskOwner()
+        self._repeater = WriteRepeater[MirrorObject](self._tasks)
+        self._uploads: dict[asyncio.Task[Exception | None], int] = {}
+        self._urgent_sequence = 0
+        self._files = 0
+        self._paced_s = -inf
+
+    @property
+    def unmirrored_s(self) -> float:
+        """How long the oldest round has waited to be mirrored; 0 if none is waiting."""
+        return self._now_s() - self._rounds[0][1] if self._rounds else 0.0
+
+    def has(self, sequence: int) -> bool:
+        """Whether the mirror has all added rounds up to this one."""
+        return not self._rounds or sequence < self._rounds[0][0].head.sequence
+
+    def add(self, written: Round) -> None:
+        """Adds the next round that the database has."""
+        self._rounds.append((written, self._now_s()))
+
+    def count_file(self) -> None:
+        """Notes the commit of a WAL file."""
+        self._files += 1
+
+    def hurry(self, sequence: int) -> None:
+        """Starts to upload the rounds up to this one, without waiting. After a failure, the next `flush` continues."""
+        self._urgent_sequence = sequence
+        self._upload_until(sequence)
+
+    async def flush(self) -> None:
+        """Returns once every round that was added before the call is in the bucket."""
+        wanted = self._rounds[-1][0].head.sequence if self._rounds else 0
+        while not self.has(wanted):
+            self._upload_until(wanted)
+            ended, _ = await asyncio.wait(self._uploads, return_when=asyncio.FIRST_COMPLETED)
+            if any(upload.cancelled() for upload in ended):
+                raise NotLeaderError(f"shard {self._lease.shard} is no longer mirrored from here")
+            failure = next(filter(None, (upload.result() for upload in ended)), None)
+            if failure is not None and not self.has(wanted):
+                raise failure
+
+    async def flush_paced(self) -> None:
+        """As `flush`, but the calls of a short interval share one upload."""
+        if not self._rounds:
+            return
+        if not self.has(self._urgent_sequence):
+            await self.flush()  # An upload is running anyway.
+            return
+        if self._paced_s < (now_s := self._now_s()):
+            self._paced_s = max(now_s, self._paced_s + _PACE_S)
+        await asyncio.sleep(self._paced_s - now_s)
+        await self.flush()
+
+    async def close(self) -> None:
+        """Abandons the running uploads."""
+        await self._tasks.close()
+
+    def _upload_until(self, sequence: int) -> None:
+        covered = max(self._uploads.values(), default=0)
+        if self.has(sequence) or covered >= sequence:
+            return
+        if not self.has(covered) and (
+            self._files < self.shard_count or len(self._uploads) >= _MAX_UPLOADS
+        ):
+            return
+        rounds = self._next_object()
+        if (last := rounds[-1].head.sequence) > covered:
+            self._files = 0
+            self._uploads[self._tasks.start(self._upload(rounds))] = last
+
+    async def _upload(self, rounds: list[Round]) -> Exception | None:
+        """Stores an object, and returns the error if that fails."""
+        last = rounds[-1].head.sequence
+        try:
+            await self._put(
+                MirrorObject(rounds[0].wal_epoch, *self._lease, last),
+                b"".join(written.data for written in rounds),
+                is_urgent=not self.has(self._urgent_sequence),
+            )
+        except Exception as error:
+            return error
+        finally:
+            self._uploads = {task: end for task, end in self._uploads.items() if end != last}
+        while not self.has(last):
+            self._rounds.popleft()
+        self._on_mirrored()
+        self._upload_until(self._urgent_sequence)
+        return None
+
+    async def _put(self, name: MirrorObject, data: bytes, *, is_urgent: bool) -> None:
+        """If acknowledgements wait for the object, a stalled upload is repeated under a second name. Both can stay."""
+        if not is_urgent:
+            await self._mirror.put(name, data)
+            return
+        slower: list[asyncio.Task[MirrorObject | Exception]] = []
+        try:
+            await self._repeater.run(
+                lambda tried: self._mirror.put(tried, data), name, name.repeat, slower
+            )
+        finally:
+            for attempt in slower:
+                attempt.cancel()
+
+    def _next_object(self) -> list[Round]:
+        rounds: list[Round] = []
+        size_bytes = 0
+        for pending, _ in self._rounds:
+            size_bytes += len(pending.data)
+            if rounds and (size_bytes > _OBJECT_BYTES or pending.wal_epoch != rounds[0].wal_epoch):
+                break
+            rounds.append(pending)
+        return rounds

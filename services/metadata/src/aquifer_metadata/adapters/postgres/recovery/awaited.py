@@ -1,0 +1,90 @@
+"""`ManifestDemand` on PostgreSQL."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from sqlalchemy import text
+
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, Subscription
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.domain.recovery.awaited import Changes, Ticket
+
+DEMAND: Final = "manifest"
+"""The key of the signal that the row of `awaited_manifest` has changed."""
+
+HAD_BROKERS: Final = (
+    "EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM cluster WHERE removed_broker_epoch > 0)"
+)
+"""There are no brokers in a new database, beside Apache Kafka, or during a recovery, and so there is no manifest to write."""
+
+_TURN_S: Final = 2.0
+_UNSIGNALLED_POLL_S: Final = 0.1
+_LAST_EXPORT: Final = "coalesce((SELECT manifest_sequence FROM cluster_recovery), 0)"
+_WANT: Final = text(f"""
+UPDATE awaited_manifest SET wanted_sequence = greatest(wanted_sequence, {_LAST_EXPORT} + 1), overdue_since = coalesce(overdue_since, now())
+WHERE {HAD_BROKERS} RETURNING {_LAST_EXPORT} + 1, CAST(extract(epoch FROM now() - overdue_since) AS float8)
+""")
+_STORED: Final = text("SELECT stored_sequence FROM awaited_manifest")
+_IS_FREE: Final = "wanted_sequence > stored_sequence AND coalesce(claimed_until < now(), true)"
+_LOOK: Final = text(f"SELECT {_IS_FREE} FROM awaited_manifest")
+_REGISTER: Final = text("INSERT INTO awaited_manifest (id) VALUES (1) ON CONFLICT DO NOTHING")
+_CLAIM: Final = text(f"""
+UPDATE awaited_manifest SET claimed_until = now() + interval '{_TURN_S} seconds' WHERE {_IS_FREE} RETURNING (SELECT cluster_id FROM cluster)
+""")
+# A number above the last export's is one of a database that has been replaced.
+_END_TURN: Final = text(f"""
+UPDATE awaited_manifest SET claimed_until = NULL, stored_sequence = greatest(stored_sequence, :sequence), overdue_since = CASE
+  WHEN :sequence <= stored_sequence THEN overdue_since WHEN :sequence < wanted_sequence THEN now() END
+WHERE :cluster_id = (SELECT cluster_id FROM cluster) AND :sequence <= {_LAST_EXPORT}
+""")
+
+
+class _Changes:
+    def __init__(self, signal: ChangeSignal, subscription: Subscription) -> None:
+        self._signal = signal
+        self._subscription = subscription
+
+    async def wait(self, at_most_s: float) -> None:
+        # No signal says that the turn of a lost writer has ended.
+        poll_s = _TURN_S if self._signal.is_listening else _UNSIGNALLED_POLL_S
+        await self._subscription.wait(min(at_most_s, poll_s))
+
+
+class SqlManifestDemand:
+    """Implements `ManifestDemand`. The cluster has a writer if the table has its row."""
+
+    def __init__(self, database: Database, signal: ChangeSignal) -> None:
+        self._database = database
+        self._signal = signal
+
+    @contextmanager
+    def changes(self) -> Iterator[Changes]:
+        with self._signal.subscribe(DEMAND) as subscription:
+            yield _Changes(self._signal, subscription)
+
+    async def want(self) -> Ticket | None:
+        rows = await self._database.write_once(lambda connection: connection.execute(_WANT))
+        if (row := rows.one_or_none()) is None:
+            return None
+        self._signal.changed(DEMAND)
+        return Ticket(*row)
+
+    async def stored_sequence(self) -> int | None:
+        sequence: int | None = await self._database.scalar(_STORED)
+        return sequence
+
+    async def claim(self) -> str | None:
+        if (is_free := await self._database.scalar(_LOOK)) is None:
+            await self._database.execute(_REGISTER)
+        if not is_free:
+            return None
+        cluster_id: str | None = await self._database.write_once(
+            lambda connection: connection.scalar(_CLAIM)
+        )
+        return cluster_id
+
+    async def end_turn(self, cluster_id: str, sequence: int) -> None:
+        values = {"cluster_id": cluster_id, "sequence": sequence}
+        await self._database.write_once(lambda connection: connection.execute(_END_TURN, values))
+        self._signal.changed(DEMAND)

@@ -1,0 +1,131 @@
+"""Writes the cluster manifests that requests wait for.
+
+A storage service does this, so that acknowledgements depend on no manager. Listings and deletions are kept out of the requests' way.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
+from typing import Final
+
+from aquifer.metadata.v1 import awaited_manifest_service_pb2 as pb
+from aquifer.metadata.v1.awaited_manifest_service_pb2_grpc import AwaitedManifestServiceStub
+from aquifer_core.errors import DeadlineExceededError, UnavailableError
+from aquifer_core.journal.store import MirrorObject
+from aquifer_core.runtime.clock import SystemClock
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.cluster_manifests import export_manifest
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_storage.domain.cluster_manifests import ClusterManifests
+from aquifer_storage.domain.journal_mirror import JournalMirrors
+
+_CLAIM_S: Final = 8.0
+_END_S: Final = 2.0
+_PUT_S: Final = 10.0
+_PUT_BYTES_PER_S: Final = 1 << 20
+_RETRY_S: Final = 1.0
+_PRUNING_PAUSE_S: Final = 5.0
+_IDLE_S: Final = 24 * 3600.0
+
+
+class AwaitedManifestWriter:
+    """Takes turns from the metadata service. Its owner enters `loops`."""
+
+    def __init__(
+        self,
+        metadata: Channel,
+        manifests: ClusterManifests,
+        mirrors: JournalMirrors,
+        require_identity: Callable[[], Awaitable[None]],
+    ) -> None:
+        """`require_identity` raises unless the store may be changed."""
+        self._turns = AwaitedManifestServiceStub(metadata)
+        self._metadata = metadata
+        self._manifests = manifests
+        self._mirrors = mirrors
+        self._require_identity = require_identity
+        self._sequences: dict[str, int] = {}
+        self._is_listed = False
+        self._unpruned: str | None = None
+        self._pruning = SupervisedLoop("pruning of manifests", self._prune, interval_s=_IDLE_S)
+        self.loops: Final = (
+            self._pruning,
+            SupervisedLoop(
+                "awaited manifests", self._take_turn, interval_s=0, backoff_max_s=_RETRY_S
+            ),
+        )
+
+    async def _take_turn(self) -> None:
+        claim = pb.ClaimManifestTurnRequest(stored_sequences=self._sequences)
+        responses = call_stream(self._turns.ClaimManifestTurn, claim, deadline_s=_CLAIM_S)
+        async with aclosing(responses):
+            cluster_ids = [turn.cluster_id async for turn in responses]
+        for cluster_id in cluster_ids:
+            end = pb.EndManifestTurnRequest(cluster_id=cluster_id)
+            try:
+                end.sequence = await self._write(cluster_id)
+            except Exception:
+                await call_unary(self._turns.EndManifestTurn, end, deadline_s=_END_S)
+                raise
+            await call_unary(self._turns.EndManifestTurn, end, deadline_s=_END_S)
+
+    async def _write(self, cluster_id: str) -> int:
+        """Stores a new manifest and returns its sequence number; 0 if another export has overtaken it."""
+
+        async def mirror_objects() -> list[MirrorObject]:
+            return [name async for name in self._mirrors.objects(cluster_id)]
+
+        async with _deadline(_PUT_S):
+            await self._require_identity()
+            if not self._is_listed:
+                await self._list()
+        stored = self._sequences.get(cluster_id, 0)
+        exported = await export_manifest(self._metadata, cluster_id, stored, is_awaited=True)
+        if exported is None:
+            return 0
+        if not exported.data:
+            raise UnavailableError("the cluster manifest is too large; see `aquifer status`")
+        await exported.await_mirror(mirror_objects, SystemClock())
+        sequence = exported.summary.sequence
+        # Until this one is known to be new, the next export must be compared with a fresh listing.
+        self._is_listed = False
+        async with _deadline(_PUT_S + len(exported.data) / _PUT_BYTES_PER_S):
+            self._is_listed = await self._manifests.create(cluster_id, sequence, exported.data)
+        if not self._is_listed:
+            return 0
+        self._note(cluster_id, sequence)
+        self._unpruned = cluster_id
+        self._pruning.wake()
+        return sequence
+
+    async def _prune(self) -> None:
+        """Also lists the manifests at the start, which lets the metadata service notice a database that is older than they are."""
+        if not self._is_listed:
+            await self._list()
+        if self._unpruned is not None:
+            await asyncio.sleep(_PRUNING_PAUSE_S)
+            cluster_id, self._unpruned = self._unpruned, None
+            await self._require_identity()
+            self._note(cluster_id, await self._manifests.prune(cluster_id))
+
+    async def _list(self) -> None:
+        for manifest in await self._manifests.stored():
+            self._note(manifest.cluster_id, manifest.sequence)
+        self._is_listed = True
+
+    def _note(self, cluster_id: str, sequence: int) -> None:
+        self._sequences[cluster_id] = max(sequence, self._sequences.get(cluster_id, 0))
+
+
+@asynccontextmanager
+async def _deadline(timeout_s: float) -> AsyncIterator[None]:
+    """Ends a wait for the store sooner than its client would, because no other manifest is written meanwhile."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            yield
+    except TimeoutError:
+        raise DeadlineExceededError(
+            f"the store has not taken the cluster manifest within {timeout_s:.0f} s"
+        ) from None
