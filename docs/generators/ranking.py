@@ -14,7 +14,6 @@ MOST_IMPORTANT = {
     "broker.stateless": "The broker keeps nothing on disk, and serves only coordinated topics.",
     "broker.rack": "Names the broker's zone, so that replicas are spread and clients stay in their zone.",
     "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "Deleted records stay in the [trash](../operate/trash.md) for this long.",
-    "AQUIFER_COORDINATOR_AWAIT_MIRROR": "Acknowledged offsets survive the loss of the database, for one more PUT of latency.",
     "AQUIFER_STORAGE_KEY_PREFIX": "Keeps the cluster's objects apart from others in the bucket. Choose it before the first start.",
     "AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE": "Turns on [encryption at rest](../secure/encryption.md).",
     "authorizer.class.name": "Until it is set, every Kafka client may do everything.",

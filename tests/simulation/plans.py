@@ -7,6 +7,7 @@ import random
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
 from simulation.families import (
+    acknowledgements,
     clocks,
     kafka,
     limits,
@@ -297,6 +298,7 @@ _ENUMERATION = {
     "requests": requests.plans,
     "safeguards": safeguards.plans,
     "promotions": promotions.plans,
+    "acknowledgements": acknowledgements.plans,
     "rare-events": _rare_events,
     "kafka": kafka.plans,
     "cuts": _cuts,

@@ -98,6 +98,8 @@ class Site:
             for log in (each for each in self.logs if each.name in words):
                 excuses.ask_to_restore(log)
         outcome = await run_command(words, options, library, kind, is_chosen)
+        if life and outcome.code != 0:
+            excuses.command_failed(life.logs)
         if words[0] != "status":
             world.note(str(outcome))
         self.reached[f"command {' '.join(words[:2])}"] += 1
@@ -201,11 +203,14 @@ class Site:
             yield
         excuses.disk_replaced(self.logs)
 
-    def database_lost(self, lost_s, manifest):
+    def database_lost(self, lost_s, manifest, *, is_bucket_behind):
         """Tells the model of a rebuild, which has found that cluster manifest."""
+        survey = self.places.survey
         for life in self.lives:
             life.claims = []
-            excuses.database_lost(life.logs, life.groups, lost_s, manifest, self.places.survey)
+            excuses.database_lost(life.logs, lost_s, manifest, survey)
+            if is_bucket_behind:
+                excuses.last_changes_lost(life.logs, life.groups, lost_s, manifest, survey)
 
     def report(self, problem, subject="the cluster", facts=()):
         detail = f"{subject} {problem.detail}"

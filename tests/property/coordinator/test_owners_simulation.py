@@ -212,6 +212,7 @@ async def test_every_batch_has_one_offset_whoever_owns_the_shard(world, monkeypa
     for key in LOGS:
         others = snapshot_with(range(100, 140), FIRST_EPOCH)
         world.journal.stored[key] = world.journal.stored[key]._replace(producers=others)
+    world.journal.is_protected = bool(seed % 2)
     await world.start()
     await world.start()
     brokers, world.loss = Brokers(world), 0.03

@@ -55,7 +55,7 @@ async def kafka_loses_region(site):
         excuses.kafka_lost(log, site.places.survey)
     site.client.own_names.clear()
     site.circumstances.add(REBUILT)
-    await rebuild(site, cluster.empty_database, "--broker=1")
+    await rebuild(site, cluster.empty_database, "--broker=1", is_bucket_behind=True)
 
 
 async def _rebuild_segments(site, replace_database):
@@ -69,6 +69,6 @@ async def _rebuild_segments(site, replace_database):
     await cluster.start("storage")
     await site.insist("metadata", "rebuild", "--segments-only", "--apply", patience_s=120)
     site.circumstances.add(REBUILT)
-    site.database_lost(lost_s, site.places.cluster_manifest())
+    site.database_lost(lost_s, site.places.cluster_manifest(), is_bucket_behind=True)
     await cluster.start(*cluster.names)
     await site.recover()

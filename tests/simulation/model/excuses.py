@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
+from aquifer_core.config.linked import LINKED
 from aquifer_core.config.topic import is_coordinated
 
 from simulation.model.ledger import (
@@ -29,7 +30,7 @@ from simulation.model.policy import HOUR_S, Policy
 
 SETTLING_S = 10
 """Within this much calm time, a change has reached every process and the cluster manifest."""
-_MIRROR_LAG_S = 3
+_BUCKET_LAG_S = 3
 _OFFSETS_LAG_S = 30
 """For this long, only the database may have a group's progress."""
 _MARGIN_S = 300
@@ -287,7 +288,7 @@ def erasure_confirmed(log: Log, had: Mapping[Record, frozenset[Copy]]) -> None:
         log.excused.final_s, log.excused.is_erased = time.time(), True
     for record in log.records:
         if (deletion := record.excused.deletion) and deletion.gone_s is not None:
-            deletion.final_s = min(deletion.final_s, time.time())
+            deletion.final_s, deletion.was_emptied = min(deletion.final_s, time.time()), True
             copies = had.get(record, frozenset())
             # Once tiering begins again, a record on a disk is copied with the live ones of its segment.
             if log.excused.policies[0].is_copied or all(
@@ -380,38 +381,72 @@ def log_start_lost(log: Log) -> None:
             record.excused.deletion.is_confirmed = False
 
 
-def database_lost(
+def command_failed(logs: Iterable[Log]) -> None:
+    """Notes that a topic may have been created or restored without an acknowledgement."""
+    for log in logs:
+        log.excused.doubted_s = calm.now_s
+
+
+def database_lost(logs: Sequence[Log], lost_s: float, manifest: Manifest, survey: Survey) -> None:
+    """Excuses what only the database had: a share group's last progress, and recent changes that were never acknowledged."""
+    recent_s = lost_s - _BUCKET_LAG_S
+    is_in_doubt = any(_is_recent(log.excused.doubted_s) or LINKED in log.configs for log in logs)
+    for log in logs:
+        if is_in_doubt:
+            _forget_appearance(log, manifest, survey)
+        if not (log.excused.deleted_s or log.excused.is_erased):
+            _forget_erasure(log, recent_s, manifest)
+        for record in log.records:
+            record.excused.is_unaudited = True
+            if record.accepted_s is not None and record.accepted_s > calm.now_s - _OFFSETS_LAG_S:
+                record.excused.may_be_redelivered = True
+            deletion = record.excused.deletion
+            if deletion and not (deletion.is_confirmed or deletion.was_emptied):
+                _forget_final_deletion(deletion, recent_s)
+
+
+def last_changes_lost(
     logs: Iterable[Log], groups: Iterable[Group], lost_s: float, manifest: Manifest, survey: Survey
 ) -> None:
-    """Excuses what only the database had: the last changes of topics and groups, and the order of the last records."""
-    unmirrored_s = lost_s - _MIRROR_LAG_S
+    """Excuses acknowledged changes too, because the bucket of a rebuild lacked them.
+
+    That is so for a replica of the bucket that lags, and beside Apache Kafka, which waits for no manifest.
+    """
+    recent_s = lost_s - _BUCKET_LAG_S
     for group in groups:
         group.excused.skipped |= group.once_passed
         group.excused.run += 1
     for log in logs:
-        _forget_last_change(log, unmirrored_s, manifest, survey)
+        excused, topic_id = log.excused, log.topic and log.topic.topic_id
+        _forget_appearance(log, manifest, survey)
+        if excused.deleted_s and _is_recent(excused.deleted_s) and topic_id not in manifest.deleted:
+            excused.deleted_s = None
+        _forget_erasure(log, recent_s, manifest)
         for record in log.records:
-            record.excused.may_move |= record.written_s > unmirrored_s
-            record.excused.is_unaudited = True
-            if record.accepted_s is not None and record.accepted_s > calm.now_s - _OFFSETS_LAG_S:
-                record.excused.may_be_redelivered = True
+            record.excused.may_move |= record.written_s > recent_s
             if deletion := record.excused.deletion:
                 deletion.is_confirmed &= deletion.is_in_bucket or not _is_recent(deletion.asked_s)
-                if deletion.final_s > unmirrored_s:
-                    deletion.final_s, deletion.is_erased = math.inf, False
+                _forget_final_deletion(deletion, recent_s)
 
 
-def _forget_last_change(log: Log, unmirrored_s: float, manifest: Manifest, survey: Survey) -> None:
-    """A topic's creation, restore, deletion or erasure may be lost if it is recent, and the manifest lacks it."""
+def _forget_appearance(log: Log, manifest: Manifest, survey: Survey) -> None:
+    """A topic's creation or restore may be lost if it is recent, and the manifest lacks it."""
     excused, topic_id = log.excused, log.topic and log.topic.topic_id
     if _is_recent(log.appeared_s) and topic_id not in manifest.live:
         excused.may_be_deleted = True
         if topic_id not in manifest.deleted and not any(survey(log).values()):
             excused.keep_s = log.promised_s = 0  # Nothing is left of it.
-    if excused.deleted_s and _is_recent(excused.deleted_s) and topic_id not in manifest.deleted:
-        excused.deleted_s = None
-    if (excused.final_s or 0) > unmirrored_s and topic_id not in manifest.erased:
+
+
+def _forget_erasure(log: Log, recent_s: float, manifest: Manifest) -> None:
+    excused, topic_id = log.excused, log.topic and log.topic.topic_id
+    if (excused.final_s or 0) > recent_s and topic_id not in manifest.erased:
         excused.final_s, excused.is_erased = None, False
+
+
+def _forget_final_deletion(deletion: Deletion, recent_s: float) -> None:
+    if deletion.final_s > recent_s:
+        deletion.final_s, deletion.is_erased = math.inf, False
 
 
 def _is_recent(calm_s: float) -> bool:

@@ -86,6 +86,7 @@ class Deletion:
         final_s: From then on it must not return.
         is_confirmed: DeleteRecords has succeeded, so its topic must not serve it again.
         is_in_bucket: The bucket shows that it was deleted, so no rebuild may undo that.
+        was_emptied: `aquifer trash empty` has succeeded since it was gone.
         is_erased: Its segments were erased from the trash, so its bytes must go.
     """
 
@@ -97,6 +98,7 @@ class Deletion:
     final_s: float = math.inf
     is_confirmed: bool = False
     is_in_bucket: bool = False
+    was_emptied: bool = False
     is_erased: bool = False
 
 
@@ -166,6 +168,7 @@ class LogExcuses:
         may_be_deleted: If it is, it must be restorable for `keep_s` from when it was last seen.
         deleted_s: When its deletion was confirmed, by the calm clock. Only a restore may bring it back.
         final_s: When its deletion became final. It must not return, and if it `is_erased`, its bytes must go.
+        doubted_s: When a command about it last failed, by the calm clock.
     """
 
     policies: list[Policy] = field(default_factory=lambda: [Policy()])
@@ -177,6 +180,7 @@ class LogExcuses:
     deleted_s: float | None = None
     final_s: float | None = None
     is_erased: bool = False
+    doubted_s: float = -math.inf
 
 
 @dataclass(eq=False, kw_only=True)

@@ -192,10 +192,10 @@ async def lose_region(site):
                     objects[key] = before[key]
         for name in ("manager", *cluster.brokers):
             cluster.replace_disk(name)
-    await rebuild(site, cluster.empty_database)
+    await rebuild(site, cluster.empty_database, is_bucket_behind=True)
 
 
-async def rebuild(site, replace_database, *options, then=None):
+async def rebuild(site, replace_database, *options, then=None, is_bucket_behind=False):
     """Follows "Restore a lost or outdated database", up to the step that resumes expiration."""
     cluster, lost_s = site.cluster, min(site.impaired_s, time.time())
     site.is_rebuilding = True
@@ -212,7 +212,7 @@ async def rebuild(site, replace_database, *options, then=None):
     await cluster.start("storage")
     manifest = site.places.cluster_manifest()
     await site.insist("metadata", "rebuild", "--apply", *options, patience_s=120)
-    site.database_lost(lost_s, manifest)
+    site.database_lost(lost_s, manifest, is_bucket_behind=is_bucket_behind)
     await cluster.start(*cluster.names)
     await site.aquifer("access", "confirm", "--apply")
     site.is_rebuilding = False

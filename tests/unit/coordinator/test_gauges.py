@@ -11,7 +11,7 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 def idle_shard(number):
     return SimpleNamespace(
         lease=SimpleNamespace(shard=number),
-        journal=SimpleNamespace(unsaved_bytes=0, unmirrored_s=0),
+        journal=SimpleNamespace(unsaved_bytes=0, mirror=SimpleNamespace(unmirrored_s=0)),
         sequencer=SimpleNamespace(logs=(), results=SimpleNamespace(size_bytes=0)),
     )
 

@@ -135,7 +135,7 @@ class ManagerSettings(ServiceSettings):
     """Kafka client properties for the topic of failed deletions, as JSON: `security.protocol`, `sasl.*` and `ssl.*`."""
 
     manifest_interval_ms: int = Field(default=30_000, ge=1)
-    """How often group offsets are saved in the cluster manifest. Changes to topics and brokers are saved within two seconds."""
+    """How often plain offset commits are saved in the cluster manifest, and so how much work consumers repeat after a rebuild."""
 
     link_source_metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)
     """The metadata service that the plugin of a link's source uses, if it is not this cluster's. Links then read tiered records from that bucket."""

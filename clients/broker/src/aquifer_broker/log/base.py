@@ -228,6 +228,9 @@ class Log(ABC):
         """Returns all readable batches from an offset on if they are in memory and fit, as for a reader that keeps up. Otherwise returns None."""
         return self.diskless.read_now(offset, max_bytes, isolation)
 
+    async def await_mirror(self) -> None:  # noqa: B027
+        """Returns once the bucket has what the journal has of this log. Only a tail has a journal."""
+
     async def catch_up(self) -> None:
         """Returns once a leader's log has every record that was acknowledged before the call.
 

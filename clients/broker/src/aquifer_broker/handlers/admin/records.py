@@ -15,7 +15,6 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, ApiHandler
-from aquifer_broker.log.tail.log import Tail
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
@@ -123,9 +122,8 @@ class DeleteRecordsHandler(ApiHandler):
 
         async def record(deletion: _Deletion[Partition]) -> None:
             log = deletion.partition.log
-            if isinstance(log, Tail) and log.journal is not None:
-                await log.journal.await_mirror()
-            elif remote is not None:
+            await log.await_mirror()
+            if remote is not None and isinstance(deletion.partition, Replica):
                 async with writes:
                     await remote.record_log_start(log, deletion.leader_epoch)
 

@@ -265,7 +265,7 @@ class Tail(Log):
         end = segment.end_offset
         epochs = format_leader_epochs(state.leader_epochs.entries_in_range(-1, end))
         snapshot = with_outcomes(state, end, segment.snapshot, self.aborted_transactions)
-        await self._journal.await_mirror()
+        await self.await_mirror()
         yield await materialised_data(
             self.diskless,
             segment,
@@ -275,6 +275,9 @@ class Tail(Log):
             leader_epochs=epochs,
             producer_snapshot=snapshot,
         )
+
+    async def await_mirror(self) -> None:
+        await self._journal.await_mirror()
 
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
         """Raises the log start in the journal first, so that no new tail looks for the segments that are deleted next.
