@@ -178,12 +178,13 @@ async def test_a_later_transaction_whose_markers_are_late_has_its_own_outcome(cl
 async def test_deleted_records_stay_deleted_without_the_database_and_the_disks(cluster, kind):
     rolling = "--config segment.ms=100" if kind == "tiered" else ""
     await cluster.json(f"aquifer topics create orders --kind {kind} {rolling}")
-    await cluster.start()
+    await cluster.stop(1)  # It must learn the address of the next manager.
+    await cluster.start(1)
     await cluster.produce("orders", [b"%d" % number for number in range(10)])
     if kind == "tiered":
         await asyncio.sleep(0.2)
         await cluster.produce("orders", [b"rolls the segment"])
-        await eventually(lambda: list(cluster.store.glob("**/orders*/**/*manifest*")))
+        await eventually(lambda: list(cluster.store.glob("orders-*/0/*.manifest")))
     await cluster.stop("manager")
 
     assert await delete_records(cluster, "orders", 6) == 6
