@@ -13,6 +13,8 @@ database:
   existingSecret: ""
   secretKey: dsn
   dsn: ""
+  # A Secret with the key `password`, in place of one in the connection string. It can change without a restart.
+  passwordSecret: ""
   # States that a managed database loses no commit with its machine; see docs/install/postgresql.md.
   durable: false
 

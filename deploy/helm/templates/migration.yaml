@@ -35,6 +35,6 @@ spec:
           {{- include "aquifer.container" (list . "metadata") | nindent 10 }}
           args: [migrate]
           env: {{- include "aquifer.env" (list . (include "aquifer.dsn" $migration) "metadata") | nindent 12 }}
-          volumeMounts: {{ $own.volumeMounts | default list | toJson }}
-      volumes: {{ $own.volumes | default list | toJson }}
+          volumeMounts: {{ include "aquifer.metadataVolumes" (list . "volumeMounts") }}
+      volumes: {{ include "aquifer.metadataVolumes" (list . "volumes") }}
 {{- end }}

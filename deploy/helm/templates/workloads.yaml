@@ -4,6 +4,9 @@
 {{- range $name := include "aquifer.components" . | splitList " " }}
 {{- $component := list $ $name }}
 {{- $own := include "aquifer.values" $component | fromJson }}
+{{- range $key := eq $name "metadata" | ternary (list "volumes" "volumeMounts") list }}
+{{- $_ := include "aquifer.metadataVolumes" (list $ $key) | fromJsonArray | set $own $key }}
+{{- end }}
 {{- $program := include "aquifer.program" $component }}
 {{- $stateful := eq (include "aquifer.kind" $component) "StatefulSet" }}
 {{- $broker := eq $program "broker" }}

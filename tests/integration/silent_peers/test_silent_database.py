@@ -127,7 +127,7 @@ async def test_read_only_hosts_are_passed_over(postgres_dsn, proxies):
     read_only = "-c default_transaction_read_only=on"
     async with patient(postgres_dsn, *proxies, options=read_only) as database:
         with pytest.raises(psycopg.OperationalError, match="read-only"):
-            await primary.connect_to_primary(**database.parameters)
+            await database.connector.connect()
     assert [proxy.accepted for proxy in proxies] == [1, 1]
 
 

@@ -375,3 +375,19 @@ def test_the_strimzi_example_has_the_tested_plugin_settings_and_the_charts_addre
             f"aquifer-{name}.{DOMAIN}:{port['port']}"
         )
     assert expected.items() <= kafka["spec"]["kafka"]["config"].items()
+
+
+def test_the_databases_password_is_a_file_of_the_service_and_its_migration():
+    own = {"volumes": [{"name": "ca", "emptyDir": {}}]}
+    database = {"dsn": "host=db", "passwordSecret": "rotating", "durable": True}
+    manifests = render(database=database, metadata=own)
+    service, migration = (first_pod(manifests, name) for name in ("metadata", "migration"))
+    for pod in (service, migration):
+        folder = variables(pod)["AQUIFER_METADATA_DATABASE__PASSWORD_FILE"].removesuffix(
+            "/password"
+        )
+        [mount] = (each for each in pod.container["volumeMounts"] if each["mountPath"] == folder)
+        volumes = {each["name"]: each for each in pod.spec["volumes"]}
+        assert volumes[mount["name"]]["secret"]["secretName"] == "rotating"
+        assert "ca" in volumes
+    assert variables(service)["AQUIFER_METADATA_DATABASE__DURABLE"] == "true"

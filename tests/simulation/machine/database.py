@@ -340,14 +340,14 @@ def install():
 
     async def notify(database, channel, payload):
         await real_notify(database, channel, payload)
-        for each in servers[database.parameters["host"]].listeners:
+        for each in servers[database.connector.parameters["host"]].listeners:
             if not each.closed and each.path.process is not world.running:
                 pipe = Pipe(_HOST, each.path.process)
                 pipe.send(each.inbox.put_nowait, psycopg.Notify(channel, payload, 0))
 
-    async def settings(connection, parameters, defaults):
+    async def settings(connection, connector, defaults):
         connection.path.settings = defaults
-        return await real_settings(connection, parameters, defaults)
+        return await real_settings(connection, connector, defaults)
 
     Database.notify, session._settings = notify, settings
     psycopg.AsyncConnection._connect_attempt = classmethod(_connect)

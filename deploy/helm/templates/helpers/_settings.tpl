@@ -114,6 +114,21 @@ S3__CREDENTIALS_PROVIDER: {{ $s3.credentialsProvider }}
 DATABASE__DSN:
   name: {{ $database.existingSecret | default (include "aquifer.name" .) | quote }}
   key: {{ quote $database.secretKey }}
+{{- if $database.passwordSecret }}
+DATABASE__PASSWORD_FILE: /etc/aquifer/database/password
+{{- end }}
+{{- end }}
+
+{{/* The volumes or the mounts of the metadata service and its migration, as JSON. Takes (list $ "volumes") or (list $ "volumeMounts"). */}}
+{{- define "aquifer.metadataVolumes" -}}
+{{- $values := (first .).Values -}}
+{{- $all := get $values.metadata (last .) | default list -}}
+{{- with $values.database.passwordSecret -}}
+{{- $volume := dict "name" "database" "secret" (dict "secretName" . "items" (list (dict "key" "password" "path" "password"))) -}}
+{{- $mount := dict "name" "database" "mountPath" "/etc/aquifer/database" "readOnly" true -}}
+{{- $all = append $all (eq (last $) "volumes" | ternary $volume $mount) -}}
+{{- end -}}
+{{- toJson $all -}}
 {{- end }}
 
 {{- define "aquifer.settings.metadata" -}}

@@ -18,6 +18,8 @@ OBJECT_STORE: Final = "object store"
 STORE_WRITES: Final = "object store writes"
 KEY_RING: Final = "key ring"
 DATABASE: Final = "postgresql"
+DATABASE_LOGIN: Final = "postgresql login"
+"""It is in trouble while new connections are refused. The server stays ready as long as its open ones work."""
 
 
 class Trouble(StrEnum):

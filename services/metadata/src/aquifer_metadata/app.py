@@ -55,7 +55,7 @@ from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
 from aquifer_core.bounds.services import REPLICA_WATCHES
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.client.peers import Peers
-from aquifer_rpc.dependency_health import DATABASE
+from aquifer_rpc.dependency_health import DATABASE, DATABASE_LOGIN
 from aquifer_rpc.presence import serving
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -199,6 +199,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             name="metadata",
             zone=settings.zone,
             probes={DATABASE: database.reserved.probe},
+            stalls={DATABASE_LOGIN: database.connector.login_refusal},
             endless_methods=_ENDLESS_METHODS,
             guard=DatabaseGuard(detector, levels),
             # A client that watches each partition on its own reopens all its watches at once.

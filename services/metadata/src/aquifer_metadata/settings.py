@@ -1,6 +1,7 @@
 """Settings of the metadata service; variables begin with `AQUIFER_METADATA_`."""
 
 import re
+from pathlib import Path
 from typing import Final, Literal, Self
 
 from aquifer_rpc.settings import Group, ServiceSettings
@@ -14,6 +15,10 @@ class DatabaseSettings(Group):
 
     dsn: SecretStr = SecretStr("postgresql://aquifer@127.0.0.1:5432/aquifer")
     """A libpq connection string, as a postgresql:// URL or as key=value pairs. Beyond loopback, `sslmode` defaults to `require`."""
+    password_file: Path | None = None
+    """A file that holds only the password. It is read for each new connection, so the password can rotate."""
+    rds_iam_region: str | None = Field(default=None, pattern=r"^[a-z]+(-[a-z0-9]+)+$")
+    """The AWS region of an RDS or Aurora database. Each new connection then signs in with an IAM token instead of a password."""
     durable: bool = False
     """States that the database loses no commit with its machine, for a managed service whose replication is hidden. Acknowledgements then never wait for the bucket."""
     pooling: Literal["auto", "session", "transaction"] = "auto"

@@ -42,9 +42,8 @@ async def test_session_on_demoted_primary_is_discarded(
     one_connection: Database,
 ) -> None:
     """Otherwise writers would keep failing on the old server after the address has moved."""
-    await one_connection.read(
-        lambda connection: connection.execute(text("SET default_transaction_read_only = on"))
-    )
+    async with one_connection.engine.connect() as connection:
+        await connection.execute(text("SET default_transaction_read_only = on"))
     partition = builders.topic_id_partition()
     segment = await brought_to(manager(one_connection), builders.remote_segment(partition, 0, 9))
     assert await found(manager(one_connection), partition, 0, 5) == segment.segment_id

@@ -13,7 +13,14 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.client.readiness import dependency_trouble
-from aquifer_rpc.dependency_health import DATABASE, KEY_RING, OBJECT_STORE, STORE_WRITES, Trouble
+from aquifer_rpc.dependency_health import (
+    DATABASE,
+    DATABASE_LOGIN,
+    KEY_RING,
+    OBJECT_STORE,
+    STORE_WRITES,
+    Trouble,
+)
 from aquifer_rpc.errors import is_handshake_failure
 
 from aquifer_admin.services.connection import Session
@@ -55,7 +62,9 @@ class Dependency(NamedTuple):
     only_writes: bool = False
 
 
+_LOGIN: Final = Dependency(Role.METADATA, DATABASE_LOGIN, "database", "the PostgreSQL database")
 _DEPENDENCIES: Final = (
+    _LOGIN,
     Dependency(Role.METADATA, DATABASE, "database", "the PostgreSQL database"),
     Dependency(Role.STORAGE, OBJECT_STORE, "object store", "the object store"),
     Dependency(Role.STORAGE, KEY_RING, "key ring", "the key ring"),
@@ -72,6 +81,8 @@ class Outage(NamedTuple):
     @property
     def predicate(self) -> str:
         """What the dependency does."""
+        if self.dependency is _LOGIN:
+            return "refuses the login"
         return f"{self.trouble} writes" if self.dependency.only_writes else self.trouble
 
     @property
@@ -158,7 +169,9 @@ async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceS
 
 async def _outage(peer: Peer, state: State, deadline_s: float | None) -> Outage | None:
     for dependency in _DEPENDENCIES:
-        if dependency.role is peer.role and dependency.only_writes == (state is State.SERVING):
+        # Open connections keep a service serving although its login is refused.
+        may_fail = dependency is _LOGIN or dependency.only_writes == (state is State.SERVING)
+        if dependency.role is peer.role and may_fail:
             with suppress(AquiferError):  # It has no such dependency.
                 wait_s = deadline_s or peer.timeout_s
                 if trouble := await dependency_trouble(peer.channel, dependency.probe, wait_s):
@@ -278,6 +291,9 @@ def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
         if row.outage:
             reporters[row.outage].append(row.address)
     for outage, addresses in reporters.items():
+        if outage.dependency is _LOGIN:
+            yield _login_finding(addresses)
+            continue
         effect = effects[outage.dependency.role]
         if outage.dependency.only_writes:
             effect = (
@@ -297,6 +313,15 @@ def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
             yield FindingCode.STORE_REFUSED.found(
                 subject, f"{name} reports an error: {row.error}", ""
             )
+
+
+def _login_finding(addresses: Sequence[str]) -> Finding:
+    return FindingCode.DATABASE_LOGIN_REFUSED.found(
+        _LOGIN.subject,
+        f"the metadata service at {', '.join(addresses)} cannot log in to {_LOGIN.name}",
+        "it serves only while its open connections last. The line probe_failed in its log has the error. Correct its"
+        " password file, its IAM policy or the role; a password in the DSN or PGPASSWORD also needs a restart",
+    )
 
 
 def _outage_finding(outage: Outage, addresses: Sequence[str], effect: str) -> Finding:

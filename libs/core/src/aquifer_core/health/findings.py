@@ -42,6 +42,7 @@ class FindingCode(StrEnum):
     PROVIDER_UNREACHABLE = "provider_unreachable", "warning", "A broker cannot read the identity provider's signing keys, and uses those that it has. An error if it has none."
     CLOCK_WRONG = "clock_wrong", "error", "A clock is off by more than 5 s."
     DATABASE_OUTDATED = "database_outdated", "error", "The database has lost commits, or is empty beside a used bucket."
+    DATABASE_LOGIN_REFUSED = "database_login_refused", "error", "PostgreSQL refuses the login of a metadata service, or the service cannot obtain its password."
     DATABASE_NOT_DURABLE = "database_not_durable", "warning", "A setting of PostgreSQL lets it lose commits."
     RECOVERY_INCOMPLETE = "recovery_incomplete", "error", "A rebuild was interrupted, or awaits brokers."
     ACCESS_SUSPENDED = "access_suspended", "warning", "After a recovery, brokers with an authorizer serve only super users until `aquifer access confirm --apply`."

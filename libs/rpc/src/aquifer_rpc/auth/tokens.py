@@ -25,7 +25,13 @@ _COMMENT: Final = re.compile(r"(^|\s)#.*")
 
 
 def read_lines(path: Path) -> dict[int, str]:
-    """The lines of a credentials file by number, without comments and blank lines.
+    """The lines of a credentials file by number, without comments and blank lines. It raises as `read_credentials_text` does."""
+    lines = (_COMMENT.sub("", line).strip() for line in read_credentials_text(path).split("\n"))
+    return {number: line for number, line in enumerate(lines, start=1) if line}
+
+
+def read_credentials_text(path: Path) -> str:
+    """The text of a credentials file, with LF line endings.
 
     Raises:
         InvalidConfigurationError: the file is unreadable, too large or not text.
@@ -35,15 +41,13 @@ def read_lines(path: Path) -> dict[int, str]:
             data = file.read(_MAX_FILE_BYTES + 1)
         if len(data) > _MAX_FILE_BYTES:
             raise InvalidConfigurationError(f"{path} is larger than the limit of 1 MiB")
-        text = decode_edited_text(data)
+        return decode_edited_text(data)
     except OSError as error:
         raise InvalidConfigurationError(
             f"{quotable(str(path))} cannot be read: {error.strerror}; specify a readable file"
         ) from None
     except ValueError as error:
         raise InvalidConfigurationError(f"{path}: {error}") from None
-    lines = (_COMMENT.sub("", line).strip() for line in text.split("\n"))
-    return {number: line for number, line in enumerate(lines, start=1) if line}
 
 
 class GivenToken:

@@ -95,7 +95,7 @@ async def migrate(
         logger.info("schema_migrated", revision=revision)
         return
     engine = create_engine(
-        database.parameters,
+        database.connector,
         options.pooling,
         defaults={"lock_timeout": options.lock_timeout_ms},
         # A migration may take long; only its waits for locks are bounded.

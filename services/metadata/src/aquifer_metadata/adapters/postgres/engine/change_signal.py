@@ -22,7 +22,6 @@ from psycopg import sql
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.error_text import describe
-from aquifer_metadata.adapters.postgres.engine.primary import connect_to_primary
 from aquifer_metadata.adapters.postgres.engine.session import detect_pooler, probe_from_server
 
 logger = structlog.get_logger(__name__)
@@ -132,9 +131,7 @@ class ChangeSignal:
             self.is_listening = False
 
     async def _follow_notifications(self) -> None:
-        async with await connect_to_primary(
-            autocommit=True, **self._database.parameters
-        ) as connection:
+        async with await self._database.connector.connect(autocommit=True) as connection:
             if await detect_pooler(connection, self._database.options.pooling):
                 # LISTEN would stay on a server connection that other clients reuse.
                 logger.info("transaction_pooling", changes_of_other_replicas="polled")

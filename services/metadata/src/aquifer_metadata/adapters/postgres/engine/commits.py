@@ -5,9 +5,7 @@ then visible although a failover would lose it.
 """
 
 import asyncio
-import os
-import socket
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable
 from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
 
@@ -18,7 +16,7 @@ from aquifer_core.concurrency.task_owner import TaskOwner
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.engine.primary import connect_to_primary
+from aquifer_metadata.adapters.postgres.engine.primary import Connector, disconnect
 
 logger = structlog.get_logger(__name__)
 
@@ -35,9 +33,9 @@ class Commits:
     Each keeps its place in the pool while PostgreSQL waits for a standby, which bounds the sessions that a long outage leaves waiting.
     """
 
-    def __init__(self, parameters: Mapping[str, Any], *, timeout_s: float) -> None:
+    def __init__(self, connector: Connector, *, timeout_s: float) -> None:
         """A commit loses its connection after `timeout_s`, unless it waits for a standby."""
-        self._parameters = parameters
+        self._connector = connector
         self._timeout_s = timeout_s
         self._abandoned = TaskOwner()
 
@@ -81,15 +79,13 @@ class Commits:
     async def _waits_for_standby(self) -> bool:
         """Whether any commit waits for a standby. Uses its own connection, because waiting commits may hold the whole pool."""
         with suppress(psycopg.Error, TimeoutError):
-            async with asyncio.timeout(_ASK_S), await connect_to_primary(**self._parameters) as own:
+            async with asyncio.timeout(_ASK_S), await self._connector.connect() as own:
                 return await (await own.execute(_WAITING_FOR_STANDBY)).fetchone() == (True,)
         return False
 
 
 def _disconnect(connection: AsyncConnection) -> None:
-    """Fails the statement in flight on this side only; cancelling its task would send PostgreSQL a cancel request."""
     assert connection.sync_connection is not None
-    with suppress(OSError, psycopg.Error, SQLAlchemyError):
+    with suppress(SQLAlchemyError):
         driver: Any = connection.sync_connection.connection.driver_connection
-        with socket.socket(fileno=os.dup(driver.fileno())) as duplicate:
-            duplicate.shutdown(socket.SHUT_RDWR)
+        disconnect(driver)

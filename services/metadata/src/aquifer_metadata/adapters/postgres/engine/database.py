@@ -13,8 +13,10 @@ from contextlib import (
 )
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, NoReturn
 
+import psycopg
 import structlog
 from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
@@ -29,9 +31,16 @@ from aquifer_core.errors import (
 from aquifer_core.runtime.backoff import Backoff
 from psycopg.pq import PipelineStatus
 from sqlalchemy import Executable, Row, RowMapping, event, text
-from sqlalchemy.exc import DataError, DBAPIError, InterfaceError, OperationalError
+from sqlalchemy.exc import (
+    DataError,
+    DBAPIError,
+    DisconnectionError,
+    InterfaceError,
+    OperationalError,
+)
 from sqlalchemy.exc import TimeoutError as PoolTimeoutError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+from sqlalchemy.pool import ConnectionPoolEntry
 
 from aquifer_metadata.adapters.postgres.engine.commits import Commits
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
@@ -39,12 +48,16 @@ from aquifer_metadata.adapters.postgres.engine.dsn import connection_parameters
 from aquifer_metadata.adapters.postgres.engine.error_text import describe
 from aquifer_metadata.adapters.postgres.engine.idle_connections import ping_idle_connections
 from aquifer_metadata.adapters.postgres.engine.kept_connections import KeptConnections
+from aquifer_metadata.adapters.postgres.engine.login import choose_login
 from aquifer_metadata.adapters.postgres.engine.pool_metrics import POOLS, PoolMetrics
+from aquifer_metadata.adapters.postgres.engine.primary import NOT_PRIMARY, Connector
 from aquifer_metadata.adapters.postgres.engine.session import (
     Pooling,
     apply_local_settings,
     create_engine,
+    has_turned_read_only,
     is_pooled,
+    server_run_of,
 )
 
 logger = structlog.get_logger(__name__)
@@ -85,6 +98,7 @@ class DatabaseOptions:
 
     Attributes:
         dsn: `postgresql://user:password@host:port/name?...`, as libpq takes it.
+        password_file, rds_iam_region: a source of passwords that is asked for each new connection.
         pooling: `transaction` behind a transaction pooler, `session` otherwise; `auto` detects a pooler.
         pool_size: maximum connections for statements.
         reserved_connections: further connections, which only `Database.reserved` uses.
@@ -97,6 +111,8 @@ class DatabaseOptions:
     """
 
     dsn: str = field(repr=False)
+    password_file: Path | None = None
+    rds_iam_region: str | None = None
     pooling: Pooling = "auto"
     pool_size: int = 10
     pool_wait_s: float = 5.0
@@ -113,6 +129,8 @@ class _Seen:
     """What the connections of a pool have revealed."""
 
     connections_opened: int = 0
+    server_run: str | None = None
+    """The server that the newest connection has reached. Connections to any other are discarded."""
     is_pooled: bool = False
     changes: int = 0
     """The number of connections that have broken or were opened."""
@@ -144,9 +162,11 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     def __init__(self, options: DatabaseOptions, pools: PoolMetrics = POOLS) -> None:
         self.options = options
-        self.parameters = connection_parameters(options.dsn, options.connect_timeout_s)
+        parameters = connection_parameters(options.dsn, options.connect_timeout_s)
+        login = choose_login(parameters, options.password_file, options.rds_iam_region)
+        self.connector = Connector(parameters, login)
         self.engine: AsyncEngine = create_engine(
-            self.parameters,
+            self.connector,
             options.pooling,
             defaults={
                 "statement_timeout": options.statement_timeout_ms,
@@ -163,11 +183,12 @@ class Database(AbstractAsyncContextManager["Database"]):
             skip_autocommit_rollback=True,
             hide_parameters=True,
         )
+        event.listen(self.engine.sync_engine, "checkout", self._refuse_former_server)
         ping_idle_connections(self.engine.sync_engine)
         self._pool = pools.record_of(self.engine.sync_engine)
         self._returns = TaskOwner(on_failure=lambda _: None)  # the waiter, if any, gets the error
         self._contended = asyncio.Semaphore(_CONTENDED_CONNECTIONS)
-        self._commits = Commits(self.parameters, timeout_s=options.statement_timeout_ms / 1000 + 1)
+        self._commits = Commits(self.connector, timeout_s=options.statement_timeout_ms / 1000 + 1)
         self._detached = TaskOwner(on_failure=lambda _: None)
         self._seen = _Seen()
         self._lifetime = _Lifetime()
@@ -210,7 +231,10 @@ class Database(AbstractAsyncContextManager["Database"]):
         await self.rows(text("SELECT 1"))
 
     async def probe(self) -> None:
-        """Like `ping`, unless the database has just answered another statement."""
+        """Like `ping`, unless the database has just answered another statement. It also tries a refused login again."""
+        if self.connector.login_refusal():
+            with suppress(psycopg.OperationalError):  # The open connections may still work.
+                await (await self.connector.connect()).close()
         if time.monotonic() - self._seen.answered_s >= _JUST_NOW_S:
             await self.ping()
 
@@ -325,31 +349,64 @@ class Database(AbstractAsyncContextManager["Database"]):
                     changes = self._seen.changes
                     connection = self._kept.take() or await self._connected()
                 stack.push_async_callback(self._release, connection, changes)
-                # Behind a pooler even one statement needs a transaction, which carries the timeouts.
                 pooled = is_pooled(connection)
                 if pooled or transaction is not None:
-                    await _make_transactional(connection, transaction or _WRITE)
-                if pooled:
-                    self._seen.is_pooled = True
-                    await connection.run_sync(apply_local_settings)
+                    await self._begin(connection, transaction or _WRITE)
                 committing = commits
                 async with _discarded_if_read_only(connection):
                     if commits and not pooled:
-                        return await self._commits.run(work(connection), connection, stack)
-                    result = await work(connection)
+                        checked = self._unless_replaced(work, connection)
+                        return await self._commits.run(checked, connection, stack)
+                    result = await self._unless_replaced(work, connection)
                     if commits or transaction is _WRITE:
                         committing = True
                         await self._commits.run(connection.commit(), connection, stack)
+                        await self._check_server(connection)
                     elif pooled or transaction is not None:
                         committing = transaction is not None
                         await connection.commit()
                     return result
+        except _FormerPrimaryError as error:
+            unavailable = self._unavailable(f"the database is unavailable: {error}")
+            raise (unavailable if committing else _RepeatableError(unavailable)) from error
         except PoolTimeoutError as error:
             raise self._unavailable("every database connection is in use") from error
         except DBAPIError as error:
             raise self._translated(error, committing=committing) from error
         except OSError as error:
             raise self._unavailable(f"the database cannot be reached: {error}") from error
+
+    async def _begin(self, connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
+        """Prepares a transaction. Behind a pooler even one statement needs one, which carries the timeouts and asks its server."""
+        await _make_transactional(connection, transaction)
+        if is_pooled(connection):
+            self._seen.is_pooled = True
+            if not await connection.run_sync(apply_local_settings):
+                await _discard(connection, NOT_PRIMARY)
+
+    async def _unless_replaced[T](self, work: Work[T], connection: AsyncConnection) -> T:
+        """Runs work, and drops its result or its verdict if the server has turned out to be a former primary meanwhile."""
+        try:
+            result = await work(connection)
+        except AquiferError:
+            await self._check_server(connection)
+            raise
+        await self._check_server(connection)
+        return result
+
+    async def _check_server(self, connection: AsyncConnection) -> None:
+        if connection.invalidated or is_pooled(connection):
+            return
+        if has_turned_read_only(connection):
+            await _discard(connection, NOT_PRIMARY)
+        if server_run_of(connection.info) != self._seen.server_run:
+            await _discard(connection, "another server has taken over")
+
+    def _refuse_former_server(
+        self, _driver: object, entry: ConnectionPoolEntry, _proxy: object
+    ) -> None:
+        if server_run_of(entry.info) != self._seen.server_run:
+            raise DisconnectionError
 
     async def _take_share(self, release: AsyncExitStack) -> None:
         if self._share is None:
@@ -376,8 +433,9 @@ class Database(AbstractAsyncContextManager["Database"]):
     def _opening(self, adapted: Any, _entry: object) -> None:
         self._lifetime.preparing[asyncio.current_task()] = adapted.driver_connection
 
-    def _opened(self, *_connection: object) -> None:
+    def _opened(self, _adapted: object, entry: ConnectionPoolEntry) -> None:
         del self._lifetime.preparing[asyncio.current_task()]
+        self._seen.server_run = server_run_of(entry.info)
         self._seen.connections_opened += 1
 
     def _distrust_connections(self, *_connection: object) -> None:
@@ -465,6 +523,15 @@ async def _discarded_if_read_only(connection: AsyncConnection) -> AsyncIterator[
         if getattr(error.orig, "sqlstate", None) == _READ_ONLY:
             await connection.invalidate(error)
         raise
+
+
+async def _discard(connection: AsyncConnection, cause: str) -> NoReturn:
+    await connection.invalidate()
+    raise _FormerPrimaryError(cause)
+
+
+class _FormerPrimaryError(Exception):
+    """An attempt ran on a server that is no longer the primary."""
 
 
 class _RepeatableError(Exception):

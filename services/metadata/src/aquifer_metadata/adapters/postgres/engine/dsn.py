@@ -16,6 +16,7 @@ from sqlalchemy import URL, make_url
 from sqlalchemy.exc import ArgumentError
 
 _DRIVER: Final = "postgresql+psycopg"
+_FOR_THE_PRIMARY: Final = ("any", "primary", "read-write")
 _KEEPALIVE: Final = {
     "keepalives_idle": PROBE_INTERVAL_S,
     "keepalives_interval": PROBE_INTERVAL_S,
@@ -33,6 +34,11 @@ def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
         InvalidConfigurationError: the DSN is malformed. The message never quotes it.
     """
     given = _parse(dsn.strip())
+    if (wanted := given.get("target_session_attrs", "any")) not in _FOR_THE_PRIMARY:
+        raise InvalidConfigurationError(
+            f"the database DSN has target_session_attrs={wanted}, but the service uses only the primary; remove it",
+            metadata={"key": "dsn"},
+        )
     defaults: dict[str, Any] = {
         "connect_timeout": connect_timeout_s,
         "fallback_application_name": "aquifer-metadata",

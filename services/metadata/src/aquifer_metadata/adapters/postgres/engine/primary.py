@@ -1,36 +1,106 @@
-"""Connects to the primary among the hosts of a DSN and the addresses of their names."""
+"""Connects to the primary among the hosts of a DSN and the addresses of their names.
+
+Each server is asked itself. libpq's `target_session_attrs` believes what is announced at login, and PgBouncer keeps announcing
+what its first server connection said.
+"""
 
 import asyncio
+import os
+import socket
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import psycopg
 from aquifer_rpc.process.silent_peers import FailedAddresses
-from psycopg.conninfo import conninfo_attempts_async
+from psycopg.conninfo import conninfo_attempts_async, timeout_from_conninfo
+
+from aquifer_metadata.adapters.postgres.engine.error_text import is_refused_login
+from aquifer_metadata.adapters.postgres.engine.login import Login
+
+IS_PRIMARY: Final = (
+    "NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"
+)
+"""An SQL expression. A switchover by logical replication leaves the former primary running, but read-only."""
+SERVER_RUN: Final = "extract(epoch FROM pg_postmaster_start_time())::text"
+"""An SQL expression that differs between servers, and after a restart."""
+NOT_PRIMARY: Final = "the server is a standby or read-only"
 
 _FAILED: Final = FailedAddresses(remember_s=24 * 3600.0)
 
 
-async def connect_to_primary(**parameters: Any) -> psycopg.AsyncConnection[Any]:
-    """Opens a connection with psycopg's arguments. Of several addresses, it skips read-only ones and tries failed ones last.
+class Connector:
+    """Opens every connection of the service.
 
-    Raises:
-        psycopg.OperationalError: No address accepted it.
+    Attributes:
+        parameters: libpq's.
     """
-    attempts: dict[object, dict[str, Any]] = {
-        (attempt.get("host"), attempt.get("hostaddr"), attempt.get("port")): attempt
-        for attempt in await conninfo_attempts_async(parameters)
-    }
-    defaults: dict[str, Any] = {"target_session_attrs": "read-write"} if len(attempts) > 1 else {}
-    failures = []
-    for address in _FAILED.ordered(attempts):
+
+    def __init__(self, parameters: Mapping[str, Any], login: Login | None = None) -> None:
+        """`login` supplies the password of each connection; without it, libpq finds one."""
+        self.parameters = parameters
+        self._login = login
+        self._refusal: str | None = None
+
+    def login_refusal(self) -> str | None:
+        """Returns why the last attempt to connect failed, if its login was at fault."""
+        return self._refusal
+
+    async def connect(self, **overrides: Any) -> psycopg.AsyncConnection[Any]:
+        """Opens a connection, with further arguments of psycopg. Of several addresses, it tries failed ones last.
+
+        Raises:
+            psycopg.OperationalError: No address has a primary that accepted it.
+        """
         try:
-            with _FAILED.attempt(address):
-                return await psycopg.AsyncConnection.connect(**defaults | attempts[address])
-        except asyncio.CancelledError as cancelled:
-            # Frames in a traceback would keep the socket open, and the server waiting for a response, until they are collected.
-            raise cancelled.with_traceback(None) from None
+            connection = await self._connect_to_any({**self.parameters, **overrides})
         except psycopg.OperationalError as error:
-            if len(attempts) == 1:
-                raise
-            failures.append(f"{attempts[address].get('host')}: {error}")
-    raise psycopg.OperationalError("; ".join(failures))
+            self._refusal = " ".join(str(error).split()) if is_refused_login(error) else None
+            raise
+        self._refusal = None
+        return connection
+
+    async def _connect_to_any(self, parameters: dict[str, Any]) -> psycopg.AsyncConnection[Any]:
+        attempts: dict[object, dict[str, Any]] = {
+            (attempt.get("host"), attempt.get("hostaddr"), attempt.get("port")): attempt
+            for attempt in await conninfo_attempts_async(parameters)
+        }
+        failures = []
+        for address in _FAILED.ordered(attempts):
+            try:
+                with _FAILED.attempt(address):
+                    return await self._connect_to(attempts[address])
+            except asyncio.CancelledError as cancelled:
+                # Frames in a traceback would keep the socket open, and the server waiting for a response, until they are collected.
+                raise cancelled.with_traceback(None) from None
+            except psycopg.OperationalError as error:
+                if len(attempts) == 1:
+                    raise
+                failures.append(f"{attempts[address].get('host')}: {error}")
+        raise psycopg.OperationalError("; ".join(failures))
+
+    async def _connect_to(self, attempt: dict[str, Any]) -> psycopg.AsyncConnection[Any]:
+        timeout_s = timeout_from_conninfo(attempt)
+        own: dict[str, Any] = {"target_session_attrs": "any", "autocommit": True}
+        if self._login is not None:
+            own["password"] = await self._login.password(attempt, timeout_s)
+        connection = await psycopg.AsyncConnection.connect(**attempt | own)
+        # A pooler accepts a login without a server, and then keeps the statement waiting.
+        timer = asyncio.get_running_loop().call_later(timeout_s, disconnect, connection)
+        try:
+            cursor = await connection.execute(f"SELECT {IS_PRIMARY}", prepare=False)
+            if await cursor.fetchone() != (True,):
+                raise psycopg.OperationalError(NOT_PRIMARY)
+            await connection.set_autocommit(attempt.get("autocommit", False))
+        except BaseException:
+            await connection.close()
+            raise
+        finally:
+            timer.cancel()
+        return connection
+
+
+def disconnect(connection: psycopg.AsyncConnection[Any]) -> None:
+    """Fails the statement in flight on this side only; cancelling its task would send PostgreSQL a cancel request."""
+    with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(connection.fileno())) as own:
+        own.shutdown(socket.SHUT_RDWR)

@@ -13,12 +13,13 @@ import psycopg
 import structlog
 from aquifer_rpc.process.silent_peers import PROBE_INTERVAL_S, PROBES, SILENCE_MS
 from psycopg import sql
+from psycopg.abc import AdaptContext
 from sqlalchemy import Connection, event
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
 from sqlalchemy.pool import ConnectionPoolEntry
 
 from aquifer_metadata.adapters.postgres.engine.dsn import engine_url
-from aquifer_metadata.adapters.postgres.engine.primary import connect_to_primary
+from aquifer_metadata.adapters.postgres.engine.primary import IS_PRIMARY, SERVER_RUN, Connector
 
 logger = structlog.get_logger(__name__)
 
@@ -35,6 +36,8 @@ _KEEPALIVE: Final = {
 }
 """With these, the server ends the sessions of a vanished replica and releases their locks. Its own default is two hours."""
 _SET_LOCAL: Final = "aquifer_set_local"
+_SESSION_START: Final = "aquifer_session_start"
+_READ_ONLY: Final = "default_transaction_read_only"
 _SESSION: Final = """
 SELECT to_regclass('remote_log_segment') IS NOT NULL, ARRAY(SELECT lower(name) FROM pg_settings WHERE source = 'client')
 """
@@ -48,7 +51,7 @@ WHERE oid = to_regclass('remote_log_segment') AND obj_description(to_regclass('a
 
 
 def create_engine(
-    parameters: Mapping[str, Any],
+    connector: Connector,
     pooling: Pooling,
     *,
     defaults: Mapping[str, object],
@@ -65,8 +68,8 @@ def create_engine(
     """
     defaults = {**_KEEPALIVE, **defaults}
     engine = create_async_engine(
-        engine_url(parameters),
-        connect_args={**parameters, "async_creator_fn": connect_to_primary},
+        engine_url(connector.parameters),
+        connect_args={"async_creator_fn": partial(_connect, connector)},
         # A SQL_ASCII database stores any UTF-8, but rejects escapes of it in jsonb.
         json_serializer=partial(json.dumps, ensure_ascii=False),
         **engine_options,
@@ -75,12 +78,14 @@ def create_engine(
     async def configure(connection: psycopg.AsyncConnection[Any], info: dict[str, Any]) -> None:
         try:
             pooled = await detect_pooler(connection, pooling)
-            settings = await _settings(connection, parameters, defaults) | dict(overrides or {})
+            settings = await _settings(connection, connector, defaults) | dict(overrides or {})
             # Brokers delete data on the strength of a commit. Set in any case, so that a reload cannot lower it.
             [(settings["synchronous_commit"],)] = await (
                 await connection.execute(_DURABLE_COMMIT, prepare=False)
             ).fetchall()
-            statement = sql.SQL("SELECT ") + sql.SQL(", ").join(
+            statement = sql.SQL(f"SELECT {IS_PRIMARY if pooled else SERVER_RUN}, ") + sql.SQL(
+                ", "
+            ).join(
                 sql.SQL("set_config({}, {}, {})").format(name, str(value), pooled)
                 for name, value in settings.items()
             )
@@ -88,7 +93,8 @@ def create_engine(
                 connection.prepare_threshold = None
                 info[_SET_LOCAL] = statement.as_string(connection)
             else:
-                await connection.execute(statement)
+                [(server_run, *_)] = await (await connection.execute(statement)).fetchall()
+                info[_SESSION_START] = server_run, connection.info.parameter_status(_READ_ONLY)
             await connection.commit()
         except BaseException:
             await connection.close()
@@ -100,6 +106,13 @@ def create_engine(
     # First, because SQLAlchemy's own listener reads the current schema.
     event.listen(engine.sync_engine, "connect", on_connect, insert=True)
     return engine
+
+
+async def _connect(
+    connector: Connector, *, context: AdaptContext | None = None, **_of_url: object
+) -> psycopg.AsyncConnection[Any]:
+    """Connects with SQLAlchemy's adapters of types. The engine's URL is only a label."""
+    return await connector.connect(context=context)
 
 
 async def probe_from_server(connection: psycopg.AsyncConnection[Any]) -> None:
@@ -124,16 +137,31 @@ def is_pooled(connection: Connection | AsyncConnection) -> bool:
     return _SET_LOCAL in connection.info
 
 
-def apply_local_settings(connection: Connection) -> None:
-    """Applies a pooled connection's server settings to the current transaction."""
-    connection.exec_driver_sql(
+def apply_local_settings(connection: Connection) -> bool:
+    """Applies a pooled connection's server settings to the current transaction. Returns whether that runs on a primary."""
+    is_primary: bool = connection.exec_driver_sql(
         connection.info[_SET_LOCAL], execution_options={"no_parameters": True}
-    )
+    ).scalar_one()
+    return is_primary
+
+
+def server_run_of(info: Mapping[str, Any]) -> str | None:
+    """Returns the `SERVER_RUN` that a connection with this `info` reaches; None behind a transaction pooler."""
+    server_run: str | None = info.get(_SESSION_START, (None,))[0]
+    return server_run
+
+
+def has_turned_read_only(connection: AsyncConnection) -> bool:
+    """Returns whether the server of a direct connection has announced that. It does so with a response, so this costs nothing."""
+    assert connection.sync_connection is not None
+    driver: Any = connection.sync_connection.connection.driver_connection
+    _, at_start = connection.info[_SESSION_START]
+    return bool(driver.info.parameter_status(_READ_ONLY) != at_start)
 
 
 async def _settings(
     connection: psycopg.AsyncConnection[Any],
-    parameters: Mapping[str, Any],
+    connector: Connector,
     defaults: Mapping[str, object],
 ) -> dict[str, object]:
     if not connection.info.options:
@@ -141,18 +169,17 @@ async def _settings(
     [(has_tables, set_by_dsn)] = await (await connection.execute(_SESSION)).fetchall()
     await connection.commit()
     settings = {name: value for name, value in defaults.items() if name not in set_by_dsn}
-    if not has_tables and (schema := await _first_release_schema(parameters)):
+    if not has_tables and (schema := await _first_release_schema(connector)):
         # Starting with empty tables would orphan every remote segment.
         logger.warning("search_path_overridden_by_existing_tables", schema=schema)
         settings["search_path"] = schema
     return settings
 
 
-async def _first_release_schema(parameters: Mapping[str, Any]) -> str | None:
+async def _first_release_schema(connector: Connector) -> str | None:
     """Returns the schema that has this DSN's tables, if it ignores the DSN's `options`. Stored by 0.1.0: such tables."""
-    without_options: dict[str, Any] = {**parameters, "options": ""}
     try:
-        connection = await connect_to_primary(**without_options)
+        connection = await connector.connect(options="")
     except psycopg.OperationalError as error:
         if "options" in str(error):  # Behind a proxy that routes by them, no such tables were made.
             return None

@@ -1,0 +1,50 @@
+"""The database's password changes while the service runs."""
+
+from uuid import uuid4
+
+import pytest
+from aquifer_admin.commands.status import status
+from aquifer_admin.services.connection import ConnectionOptions, Session
+from aquifer_metadata.app import running_server
+from aquifer_metadata.settings import DatabaseSettings, MetadataSettings
+from fixtures.metadata.standbys import sql
+from fixtures.polling import eventually
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+
+@pytest.mark.parametrize(
+    "ended", ["true", pytest.param("query LIKE 'LISTEN%'", marks=pytest.mark.wide)]
+)
+async def test_a_refused_login_is_a_finding_until_the_file_is_right(database_dsn, tmp_path, ended):
+    """The finding appears whether all sessions have ended, or only one outside the pool."""
+    role, parameters = f"role_{uuid4().hex}", conninfo_to_dict(database_dsn)
+    await sql(
+        database_dsn,
+        f"CREATE ROLE {role} LOGIN PASSWORD 'first'",
+        f"GRANT ALL ON SCHEMA public TO {role}",
+    )
+    (file := tmp_path / "password").write_text("first\n")
+    dsn = make_conninfo(**parameters | {"user": role, "password": None})
+    settings = MetadataSettings(database=DatabaseSettings(dsn=dsn, password_file=file))
+    async with running_server(settings) as service:
+        own = (f"127.0.0.1:{service.port}",)
+        options = ConnectionOptions(metadata=own, manager=own, storage=own, timeout_s=60)
+
+        async def errors_are(*codes):
+            async with Session(options) as session:
+                findings = (await status(session)).document["findings"]
+            of_database = [each for each in findings if each["subject"] == "database"]
+            return (
+                tuple(each["code"] for each in of_database if each["severity"] == "error") == codes
+            )
+
+        await sql(database_dsn, f"ALTER ROLE {role} PASSWORD 'zwölf #2'")
+        end = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}' AND {ended}"
+        await eventually(lambda: sql(database_dsn, end))
+        await eventually(lambda: errors_are("database_login_refused"))
+        if ended == "true":
+            await eventually(lambda: not service.ready)
+            assert await errors_are("database_login_refused")
+        file.write_text("zwölf #2\r\n", encoding="utf-8-sig")
+        await eventually(errors_are)
+        await eventually(lambda: service.ready)
