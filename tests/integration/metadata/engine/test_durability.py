@@ -1,4 +1,4 @@
-"""Commits count as protected only while a synchronous standby is known to have them. The service's role has no special rights."""
+"""Commits count as protected only while a synchronous standby is known to have them."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -79,6 +79,7 @@ async def test_a_setting_that_was_cleared_meanwhile_is_noticed(
 
 async def test_an_archiver_that_may_confirm_commits_ends_the_protection(replicated, plain_dsn):
     own = replicated.primary.dsn
+    await sql(own, "GRANT pg_read_all_stats TO plain")
     await set_system(own, NAMES, "*")
     async with durability_of(plain_dsn) as durability:
         await until_protected(durability)

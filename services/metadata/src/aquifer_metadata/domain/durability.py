@@ -151,9 +151,10 @@ class Replication:
             return ""
         if len(candidates) == count:
             return f"A failover is safe only to {_joined(candidates, ' or ')}."
+        spare = "no standby is" if count == 1 else f"fewer than {count} standbys are"
         return (
-            f"A failover is safe only to the standby with the most WAL among at least"
-            f" {len(candidates) - count + 1} of {_joined(candidates)}."
+            f"A failover is safe only to the standby with the most WAL among {_joined(candidates)},"
+            f" and only if {spare} lost with the primary."
         )
 
 

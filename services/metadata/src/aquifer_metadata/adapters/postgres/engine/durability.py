@@ -34,7 +34,12 @@ REWRITE_A_ROW: Final = text("UPDATE producer_id_block SET next_producer_id = nex
 """Changes nothing, but its commit waits for the synchronous standbys."""
 
 _SETTLED: Final = timedelta(seconds=3)
-"""Commits begin to wait only once the checkpointer has reloaded the configuration too, which no statement can see."""
+"""Commits begin to wait only once the checkpointer has reloaded the configuration too, which a checkpoint can delay."""
+# It reloads before it sleeps. Only roles with pg_read_all_stats see it, so others have to rely on `_SETTLED` alone.
+_IS_CHECKPOINTER_BUSY: Final = text("""
+SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'checkpointer'
+  AND coalesce(wait_event, '') NOT IN ('CheckpointerMain', 'CheckpointWriteDelay'))
+""")
 _MAX_CALLERS: Final = 4096
 # A crash resets the statistics, but does not restart the postmaster. pg_basebackup confirms nothing. Only roles with pg_read_all_stats
 # see LSNs, so others know a WAL archiver only by its name.
@@ -113,6 +118,8 @@ class Durability:
         is_settled = before.at - before.configured_at >= _SETTLED
         if self._proof is None and before.replication.is_synchronous and is_settled:
             async with self._database.deadline(statements=1):
+                if await self._database.scalar(_IS_CHECKPOINTER_BUSY):
+                    return
                 has_written = await self._database.execute(REWRITE_A_ROW)
             if has_written and (await self._observations.answer(None)).continues(before):
                 self._proof = before
