@@ -381,7 +381,7 @@ def test_the_databases_password_is_a_file_of_the_service_and_its_migration():
     own = {"volumes": [{"name": "ca", "emptyDir": {}}]}
     database = {"dsn": "host=db", "passwordSecret": "rotating", "durable": True}
     manifests = render(database=database, metadata=own)
-    service, migration = (first_pod(manifests, name) for name in ("metadata", "migration"))
+    service, migration = first_pod(manifests, "metadata"), *pods(manifests, ["Job"])
     for pod in (service, migration):
         folder = variables(pod)["AQUIFER_METADATA_DATABASE__PASSWORD_FILE"].removesuffix(
             "/password"

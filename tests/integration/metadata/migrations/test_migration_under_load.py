@@ -10,9 +10,11 @@ import psycopg
 import pytest
 from aquifer_core.errors import PreconditionError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_metadata.adapters.managers import SqlRemoteLogMetadataManager
-from aquifer_metadata.adapters.postgres.engine.database import DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.schema import head_revision, migrate
 from contract.remote_log_metadata.steps import DELETED, brought_to, found, listed
 from fixtures.polling import eventually
@@ -33,7 +35,7 @@ SELECT gen_random_uuid(), n % 50, 'filler', 0, 1 FROM generate_series(1, 20000) 
 class Writers:
     """Each adds and finishes segments of its own partition, deletes every fifth, and looks up what it wrote."""
 
-    rlmm: SqlRemoteLogMetadataManager
+    rlmm: PostgresRemoteLogMetadataManager
     written: dict[TopicIdPartition, list[RemoteLogSegmentMetadata]] = field(default_factory=dict)
     rounds: int = 0
     ending: bool = False
@@ -74,13 +76,16 @@ class Writers:
 async def writers(dsn: str) -> AsyncIterator[Writers]:
     """Writers at work; at the end they stop and everything they wrote is checked.
 
-    They use the plugin, whose tables every revision has. The service needs the newest schema.
+    They use the adapter, whose tables every revision has. The service and the plugin need the newest schema.
     """
-    rlmm = SqlRemoteLogMetadataManager()
     # Writers that give up would wait no longer, which is not what is to be shown.
-    await rlmm.configure({"dsn": dsn, "lock.timeout.ms": "60000", "statement.timeout.ms": "60000"})
-    work = Writers(rlmm)
-    try:
+    options = DatabaseOptions(dsn=dsn, lock_timeout_ms=60_000, statement_timeout_ms=60_000)
+    async with Database(options) as database:
+        # It does not listen, because a migration takes a listener on an old schema for an old service.
+        signal = ChangeSignal(database)
+        work = Writers(
+            PostgresRemoteLogMetadataManager(database, signal, clock=SystemClock(), trace_id=str)
+        )
         async with asyncio.timeout(4 * WAIT_S), asyncio.TaskGroup() as group:
             for _ in range(WRITERS):
                 group.create_task(work.write(builders.topic_id_partition()))
@@ -91,8 +96,6 @@ async def writers(dsn: str) -> AsyncIterator[Writers]:
             finally:
                 work.ending = True
         await work.check()
-    finally:
-        await rlmm.close()
 
 
 @pytest.fixture

@@ -15,15 +15,21 @@ from aquifer_core.segment import (
     RemoteLogSegmentMetadataUpdate,
     RemotePartitionDeleteMetadata,
 )
+from aquifer_rpc.client.witness import PLUGIN_WITNESS
+from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.request_context import sampled_trace_id
 
+from aquifer_metadata.adapters.embedded_guard import EmbeddedGuard
+from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.session import Pooling
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
+from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.ownership import SqlSegmentOwnership
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
+from aquifer_metadata.domain.rollback import RollbackDetector
 
 _NUMBERS = {
     "pool.size": "pool_size",
@@ -39,7 +45,7 @@ def current_trace_id() -> str:
 
 
 class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
-    """Segment metadata in PostgreSQL, accessed directly.
+    """Segment metadata in PostgreSQL, accessed directly. Like the service, it refuses a database that has lost commits (DATABASE_OUTDATED).
 
     Properties: `dsn` (as libpq takes it), `auto.migrate` (true), `pooling` (auto), `pool.size` (10), `statement.timeout.ms` (10000),
     `lock.timeout.ms` (5000), `retry.after.ms` (500).
@@ -68,7 +74,19 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
             trace_statements(database.engine.sync_engine)
             await check_schema(database)
             signal = await stack.enter_async_context(ChangeSignal(database))
-            super().__init__(database, signal, clock=SystemClock(), trace_id=current_trace_id)
+            await initialize_cluster(database)
+            detector = RollbackDetector(SqlPositionStore(database), SystemClock())
+            await stack.enter_async_context(
+                SupervisedLoop(
+                    "rollback detection",
+                    detector.verify,
+                    interval_s=1.0,
+                    backoff_max_s=2.0,
+                    run_deadline_s=options.statement_timeout_ms / 1000,
+                )
+            )
+            guarded = database.guarded_by(EmbeddedGuard(detector, PLUGIN_WITNESS.get()))
+            super().__init__(guarded, signal, clock=SystemClock(), trace_id=current_trace_id)
             self._ownership = SqlSegmentOwnership(database)
             self._stack = stack.pop_all()
         self._open = True

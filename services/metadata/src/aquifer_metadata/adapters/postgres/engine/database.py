@@ -12,9 +12,10 @@ from contextlib import (
     suppress,
 )
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, Protocol
 
 import psycopg
 import structlog
@@ -124,6 +125,13 @@ class DatabaseOptions:
     reserved_connections: int = 0
 
 
+class WorkGuard(Protocol):
+    """Checks the database around each read or write."""
+
+    async def __call__[T](self, run: Callable[[], Awaitable[T]], *, is_change: bool) -> T:
+        """Returns the result of `run`, unless it must not be trusted."""
+
+
 @dataclass(slots=True)
 class _Seen:
     """What the connections of a pool have revealed."""
@@ -191,6 +199,7 @@ class Database(AbstractAsyncContextManager["Database"]):
         self._commits = Commits(self.connector, timeout_s=options.statement_timeout_ms / 1000 + 1)
         self._detached = TaskOwner(on_failure=lambda _: None)
         self._seen = _Seen()
+        self._guard: WorkGuard | None = None
         self._lifetime = _Lifetime()
         event.listen(self.engine.sync_engine, "connect", self._opening, insert=True)
         event.listen(self.engine.sync_engine, "connect", self._opened)
@@ -215,6 +224,12 @@ class Database(AbstractAsyncContextManager["Database"]):
     def is_pooled(self) -> bool:
         """Whether a transaction pooler was seen, behind which the server may change at any time."""
         return self._seen.is_pooled
+
+    def guarded_by(self, guard: WorkGuard) -> Database:
+        """Returns the same pool with a guard around all work. Only the original is closed."""
+        guarded = copy.copy(self)
+        guarded._guard = guard
+        return guarded
 
     async def __aexit__(self, *exc_info: object) -> None:
         self._lifetime.is_over = True
@@ -264,15 +279,15 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     async def read[T](self, work: Work[T]) -> T:
         """Runs queries, each on its own snapshot, without the cost of a transaction."""
-        return await self._repeat(work)
+        return await self._run(work)
 
     async def snapshot[T](self, work: Work[T]) -> T:
         """Runs queries that all see the same committed state."""
-        return await self._repeat(work, transaction=_SNAPSHOT)
+        return await self._run(work, transaction=_SNAPSHOT)
 
     async def write[T](self, work: Work[T]) -> T:
         """Runs a transaction; `work` may be run again from its beginning and must only touch the connection."""
-        return await self._repeat(work, transaction=_WRITE)
+        return await self._run(work, transaction=_WRITE)
 
     async def write_contended[T](self, work: Work[T]) -> T:
         """Runs a transaction that locks a much-used row. Callers queue without a connection, so a burst cannot exhaust the pool."""
@@ -288,7 +303,7 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     async def write_once[T](self, work: Work[T]) -> T:
         """Runs one autocommit write. It is not retried if the response is lost."""
-        return await self._repeat(work, commits=True)
+        return await self._run(work, commits=True)
 
     def detach[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts work that may outlive its caller, who awaits it through `asyncio.shield`.
@@ -316,8 +331,16 @@ class Database(AbstractAsyncContextManager["Database"]):
         except TimeoutError as error:
             raise self._unavailable("the database is too slow") from error
 
-    async def _repeat[T](
+    def _run[T](
         self, work: Work[T], *, transaction: Mapping[str, Any] | None = None, commits: bool = False
+    ) -> Awaitable[T]:
+        run = partial(self._repeat, work, transaction=transaction, commits=commits)
+        if self._guard is None:
+            return run()
+        return self._guard(run, is_change=commits or transaction is _WRITE)
+
+    async def _repeat[T](
+        self, work: Work[T], *, transaction: Mapping[str, Any] | None, commits: bool
     ) -> T:
         attempt = 0
         while True:
