@@ -222,7 +222,11 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server.add(
             add_DatabaseServiceServicer_to_server,
             DatabaseServicer(
-                detector, positions, durability.report, partial(_watch_refusal, server)
+                detector,
+                positions,
+                durability.report,
+                partial(_watch_refusal, server),
+                manifests.overdue_s,
             ),
         )
         for loop in (

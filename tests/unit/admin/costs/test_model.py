@@ -250,6 +250,15 @@ def test_each_shard_with_traffic_pays_for_its_mirror():
     assert puts(b=1) - puts() == pytest.approx(MONTH_S)
 
 
+def test_an_unprotected_database_costs_a_mirror_upload_for_each_wal_file():
+    found = extents({"t": (DISKLESS | {"diskless.mode": "coordinator"}, log())})
+    awaited = replace(found, awaits_mirror=True)
+
+    more = priced(awaited)["t"].current.puts - priced(found)["t"].current.puts
+
+    assert more == pytest.approx((12 - 1) * MONTH_S)
+
+
 def test_topics_that_become_diskless_together_pay_for_their_files_once():
     def costs(configs):
         topics = dict.fromkeys("abc", (configs, log()))

@@ -22,6 +22,7 @@ from aquifer_admin.costs.sources import (
 )
 from aquifer_admin.output.kinds import Kind, kind_of
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.database import Basis, database_state
 from aquifer_admin.views.cluster_view import ClusterView
 from aquifer_admin.views.lookup import Clusters, read_clusters
 
@@ -183,6 +184,7 @@ class Extents:
         is_complete: every broker that has a share in the figures has answered.
         traffic: of the same brokers, by id, if all topics were read.
         storage_zones: of each working storage replica, empty for one without a zone; None if they were not asked.
+        awaits_mirror: the database is known not to be protected, so each commit of a WAL file is mirrored at once.
     """
 
     topics: Sequence[TopicExtents]
@@ -192,6 +194,7 @@ class Extents:
     is_complete: bool = True
     traffic: Mapping[int, RecentTraffic] = field(default_factory=dict)
     storage_zones: Sequence[str] | None = None
+    awaits_mirror: bool = False
 
 
 async def read_extents(
@@ -236,7 +239,9 @@ async def read_extents(
         topic_in(snapshot, topic)
     if ask_storage:
         zones = await session.storage.connection.zones() if session.options.storage else []
-        return replace(extents, storage_zones=zones)
+        durability = database_state(await session.metadata.describe_database()).durability
+        awaits_mirror = durability is not None and durability.basis is Basis.NEITHER
+        return replace(extents, storage_zones=zones, awaits_mirror=awaits_mirror)
     return extents
 
 

@@ -35,6 +35,8 @@ _MAX_NAMED: Final = 3
 _PLACEHOLDER_BYTES: Final = 112
 _PART_BYTES: Final = 32 << 20
 _MIRROR_PUTS_PER_S: Final = 1.0
+_AWAITED_PUTS_PER_S: Final = 25.0
+"""A shard's uploads, one after another, on a store that takes 40 ms for each."""
 _DISKLESS: Final = (Kind.LEADER_BASED, Kind.COORDINATED)
 
 
@@ -216,12 +218,19 @@ class _WalWriters:
     """The uploads of one diskless mode. Its topics share them, and pay in proportion to their bytes."""
 
     def __init__(
-        self, limits: WalLimits, kind: Kind, members: Sequence[_Load], measured_per_s: float = 0
+        self,
+        limits: WalLimits,
+        kind: Kind,
+        members: Sequence[_Load],
+        measured_per_s: float = 0,
+        *,
+        awaits_mirror: bool = False,
     ) -> None:
         """`measured_per_s` counts where it is above the usual rate, as while producers are behind."""
         self._limits = limits
         self._measured_per_s = measured_per_s
         self._kind = kind
+        self._awaits_mirror = awaits_mirror
         self._members = {member.topic.topic_id for member in members}
         # Each shard that gets batches writes its own mirror.
         layouts = (member.topic.layout for member in members if member.rate.bytes_per_s)
@@ -246,9 +255,12 @@ class _WalWriters:
         measured_per_s = 0 if load.topic.is_apache_kafka else self._measured_per_s
         paced = min(batches_per_s, max(load.brokers * self._limits.puts_per_second, measured_per_s))
         files = max(paced, bytes_per_s / self._limits.file_bytes)
-        mirror = (
-            min(files, _MIRROR_PUTS_PER_S) * self._shards if self._kind is Kind.COORDINATED else 0
+        most = (
+            max(_AWAITED_PUTS_PER_S, files / self._shards)
+            if self._awaits_mirror
+            else _MIRROR_PUTS_PER_S
         )
+        mirror = min(files, most) * self._shards if self._kind is Kind.COORDINATED else 0
         share = load.rate.bytes_per_s / bytes_per_s
         return files * share, mirror * share
 
@@ -275,6 +287,7 @@ class _Cluster:
         views = extents.clusters.views
         self._by_cluster = {view: _Brokers.of(view.snapshot.brokers) for view in views}
         self._storage_zones = extents.storage_zones
+        self._awaits_mirror = extents.awaits_mirror
         self._preferred: dict[ClusterView | None, Mapping[int, str]] = {
             view: view.preferred_zones for view in extents.clusters.of_kafka
         }
@@ -296,7 +309,9 @@ class _Cluster:
         ]
         counts = kind in written and not (self._has_free_requests or self._assumptions.brokers)
         measured_per_s = self._puts_per_s / len(written) if counts else 0
-        return _WalWriters(self.limits, kind, sharing[kind], measured_per_s)
+        return _WalWriters(
+            self.limits, kind, sharing[kind], measured_per_s, awaits_mirror=self._awaits_mirror
+        )
 
     def load_of(self, topic: TopicExtents, rate: WriteRate) -> _Load:
         settings = _settings(topic, rate)

@@ -19,6 +19,7 @@ from aquifer_admin.services.database import DatabaseState, Durability, database_
 from aquifer_admin.services.metadata import Metadata, Snapshot
 
 _LISTING_S = 3.0
+_OVERDUE_S = 30.0
 
 
 async def check_database(
@@ -49,6 +50,14 @@ async def check_database(
         for state in described
         for warning in state.warnings
     ]
+    if any(state.manifest_overdue_s > _OVERDUE_S for state in described):
+        found.append(
+            FindingCode.MANIFEST_OVERDUE.found(
+                "cluster manifest",
+                "the bucket lacks changes that have taken effect, so deletions and other requests that wait for it fail",
+                "start a storage service, or look for the loop `awaited manifests` in its log",
+            )
+        )
     for refusal in sorted({state.watch_refusal for state in described}):
         found += refusal_findings(refusal)
     is_enforced = any(ENFORCED_ACLS_FEATURE in broker.features for broker in snapshot.brokers)

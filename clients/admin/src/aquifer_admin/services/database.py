@@ -55,6 +55,7 @@ class DatabaseState:
     warnings: Sequence[str]
     watch_refusal: str
     durability: Durability | None
+    manifest_overdue_s: float
 
 
 def database_state(response: pb.DescribeDatabaseResponse) -> DatabaseState:
@@ -65,4 +66,5 @@ def database_state(response: pb.DescribeDatabaseResponse) -> DatabaseState:
         warnings=response.warnings,
         watch_refusal=response.watch_refusal,
         durability=Durability(basis=basis, failover=failover) if basis else None,
+        manifest_overdue_s=response.manifest_overdue_s,
     )

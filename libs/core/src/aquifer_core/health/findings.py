@@ -56,6 +56,7 @@ class FindingCode(StrEnum):
     PARTITION_OFFLINE = "partition_offline", "error", "Partitions have no leader, or one that is recovering."
     PARTITION_UNDER_REPLICATED = "partition_under_replicated", "warning", "Replicas are out of sync."
     TRANSACTION_HANGING = "transaction_hanging", "error", "The outcome of a transaction is lost."
+    MANIFEST_OVERDUE = "manifest_overdue", "error", "For 30 s, no storage service has written the cluster manifest that requests wait for."
     MANIFEST_TOO_LARGE = "manifest_too_large", "error", "The cluster manifest exceeds its limit and is not written. A warning from 80 % of the limit."
     DEFAULTS_DISPUTED = "defaults_disputed", "error", "Brokers disagree on a default that deletes records. A warning if no topic relies on it."
     DEFAULTS_CHANGING = "defaults_changing", "warning", "Every broker states a new default, which takes effect within 30 s."

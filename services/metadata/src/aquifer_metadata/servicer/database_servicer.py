@@ -29,11 +29,13 @@ class DatabaseServicer(DatabaseServiceServicer):
         store: PositionStore,
         durability: Callable[[], Awaitable[DurabilityReport]],
         watch_refusal: Callable[[], str],
+        manifest_overdue_s: Callable[[], Awaitable[float]],
     ) -> None:
         self._detector = detector
         self._store = store
         self._durability = durability
         self._watch_refusal = watch_refusal
+        self._manifest_overdue_s = manifest_overdue_s
 
     async def DescribeDatabase(
         self, request: pb.DescribeDatabaseRequest, context: object
@@ -45,6 +47,7 @@ class DatabaseServicer(DatabaseServiceServicer):
             watch_refusal=self._watch_refusal(),
             durability_basis=_BASES[durability.basis],
             failover_advice=durability.failover,
+            manifest_overdue_s=await self._manifest_overdue_s(),
         )
 
     async def CompleteSegmentRebuild(

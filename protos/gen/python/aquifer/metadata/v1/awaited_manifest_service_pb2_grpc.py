@@ -70,7 +70,7 @@ class AwaitedManifestServiceServicer:
 
     def AwaitManifest(self, request, context):
         """Returns once the bucket has a manifest with every change that was committed before the call. It returns at once in a cluster
-        that has no broker nodes, or has never had a storage service. Idempotent.
+        without a broker node that uses remote storage, and in one that has never had a storage service. Idempotent.
 
         Errors:
         * `UNAVAILABLE` (CHANGE_NOT_IN_BUCKET): no manifest was stored in time. Storage services keep trying.

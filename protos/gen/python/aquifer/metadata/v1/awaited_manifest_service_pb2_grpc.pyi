@@ -42,7 +42,7 @@ class AwaitedManifestServiceStub:
     def __new__(cls, channel: _aio.Channel) -> AwaitedManifestServiceAsyncStub: ...
     AwaitManifest: _grpc.UnaryUnaryMultiCallable[_awaited_manifest_service_pb2.AwaitManifestRequest, _awaited_manifest_service_pb2.AwaitManifestResponse]
     """Returns once the bucket has a manifest with every change that was committed before the call. It returns at once in a cluster
-    that has no broker nodes, or has never had a storage service. Idempotent.
+    without a broker node that uses remote storage, and in one that has never had a storage service. Idempotent.
 
     Errors:
     * `UNAVAILABLE` (CHANGE_NOT_IN_BUCKET): no manifest was stored in time. Storage services keep trying.
@@ -74,7 +74,7 @@ class AwaitedManifestServiceAsyncStub(AwaitedManifestServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     AwaitManifest: _aio.UnaryUnaryMultiCallable[_awaited_manifest_service_pb2.AwaitManifestRequest, _awaited_manifest_service_pb2.AwaitManifestResponse]  # type: ignore[assignment]
     """Returns once the bucket has a manifest with every change that was committed before the call. It returns at once in a cluster
-    that has no broker nodes, or has never had a storage service. Idempotent.
+    without a broker node that uses remote storage, and in one that has never had a storage service. Idempotent.
 
     Errors:
     * `UNAVAILABLE` (CHANGE_NOT_IN_BUCKET): no manifest was stored in time. Storage services keep trying.
@@ -109,7 +109,7 @@ class AwaitedManifestServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_awaited_manifest_service_pb2.AwaitManifestResponse, _abc.Awaitable[_awaited_manifest_service_pb2.AwaitManifestResponse]]:
         """Returns once the bucket has a manifest with every change that was committed before the call. It returns at once in a cluster
-        that has no broker nodes, or has never had a storage service. Idempotent.
+        without a broker node that uses remote storage, and in one that has never had a storage service. Idempotent.
 
         Errors:
         * `UNAVAILABLE` (CHANGE_NOT_IN_BUCKET): no manifest was stored in time. Storage services keep trying.

@@ -24,25 +24,25 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n*aquifer/metadata/v1/database_service.proto\x12\x13\x61quifer.metadata.v1\"\x19\n\x17\x44\x65scribeDatabaseRequest\"\xab\x01\n\x18\x44\x65scribeDatabaseResponse\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x10\n\x08warnings\x18\x02 \x03(\t\x12\x15\n\rwatch_refusal\x18\x03 \x01(\t\x12>\n\x10\x64urability_basis\x18\x04 \x01(\x0e\x32$.aquifer.metadata.v1.DurabilityBasis\x12\x17\n\x0f\x66\x61ilover_advice\x18\x05 \x01(\t\"a\n\x1d\x43ompleteSegmentRebuildRequest\x12@\n\x0frestored_topics\x18\x01 \x03(\x0b\x32\'.aquifer.metadata.v1.RestoredKafkaTopic\"a\n\x12RestoredKafkaTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x04 \x01(\t\"2\n\x1e\x43ompleteSegmentRebuildResponse\x12\x10\n\x08outdated\x18\x01 \x01(\x08*\x8c\x01\n\x0f\x44urabilityBasis\x12 \n\x1c\x44URABILITY_BASIS_UNSPECIFIED\x10\x00\x12\x1c\n\x18\x44URABILITY_BASIS_NEITHER\x10\x01\x12\x1b\n\x17\x44URABILITY_BASIS_STATED\x10\x02\x12\x1c\n\x18\x44URABILITY_BASIS_STANDBY\x10\x03\x32\x86\x02\n\x0f\x44\x61tabaseService\x12o\n\x10\x44\x65scribeDatabase\x12,.aquifer.metadata.v1.DescribeDatabaseRequest\x1a-.aquifer.metadata.v1.DescribeDatabaseResponse\x12\x81\x01\n\x16\x43ompleteSegmentRebuild\x12\x32.aquifer.metadata.v1.CompleteSegmentRebuildRequest\x1a\x33.aquifer.metadata.v1.CompleteSegmentRebuildResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n*aquifer/metadata/v1/database_service.proto\x12\x13\x61quifer.metadata.v1\"\x19\n\x17\x44\x65scribeDatabaseRequest\"\xc7\x01\n\x18\x44\x65scribeDatabaseResponse\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x10\n\x08warnings\x18\x02 \x03(\t\x12\x15\n\rwatch_refusal\x18\x03 \x01(\t\x12>\n\x10\x64urability_basis\x18\x04 \x01(\x0e\x32$.aquifer.metadata.v1.DurabilityBasis\x12\x17\n\x0f\x66\x61ilover_advice\x18\x05 \x01(\t\x12\x1a\n\x12manifest_overdue_s\x18\x06 \x01(\x01\"a\n\x1d\x43ompleteSegmentRebuildRequest\x12@\n\x0frestored_topics\x18\x01 \x03(\x0b\x32\'.aquifer.metadata.v1.RestoredKafkaTopic\"a\n\x12RestoredKafkaTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x04 \x01(\t\"2\n\x1e\x43ompleteSegmentRebuildResponse\x12\x10\n\x08outdated\x18\x01 \x01(\x08*\x8c\x01\n\x0f\x44urabilityBasis\x12 \n\x1c\x44URABILITY_BASIS_UNSPECIFIED\x10\x00\x12\x1c\n\x18\x44URABILITY_BASIS_NEITHER\x10\x01\x12\x1b\n\x17\x44URABILITY_BASIS_STATED\x10\x02\x12\x1c\n\x18\x44URABILITY_BASIS_STANDBY\x10\x03\x32\x86\x02\n\x0f\x44\x61tabaseService\x12o\n\x10\x44\x65scribeDatabase\x12,.aquifer.metadata.v1.DescribeDatabaseRequest\x1a-.aquifer.metadata.v1.DescribeDatabaseResponse\x12\x81\x01\n\x16\x43ompleteSegmentRebuild\x12\x32.aquifer.metadata.v1.CompleteSegmentRebuildRequest\x1a\x33.aquifer.metadata.v1.CompleteSegmentRebuildResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.metadata.v1.database_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DURABILITYBASIS']._serialized_start=519
-  _globals['_DURABILITYBASIS']._serialized_end=659
+  _globals['_DURABILITYBASIS']._serialized_start=547
+  _globals['_DURABILITYBASIS']._serialized_end=687
   _globals['_DESCRIBEDATABASEREQUEST']._serialized_start=67
   _globals['_DESCRIBEDATABASEREQUEST']._serialized_end=92
   _globals['_DESCRIBEDATABASERESPONSE']._serialized_start=95
-  _globals['_DESCRIBEDATABASERESPONSE']._serialized_end=266
-  _globals['_COMPLETESEGMENTREBUILDREQUEST']._serialized_start=268
-  _globals['_COMPLETESEGMENTREBUILDREQUEST']._serialized_end=365
-  _globals['_RESTOREDKAFKATOPIC']._serialized_start=367
-  _globals['_RESTOREDKAFKATOPIC']._serialized_end=464
-  _globals['_COMPLETESEGMENTREBUILDRESPONSE']._serialized_start=466
-  _globals['_COMPLETESEGMENTREBUILDRESPONSE']._serialized_end=516
-  _globals['_DATABASESERVICE']._serialized_start=662
-  _globals['_DATABASESERVICE']._serialized_end=924
+  _globals['_DESCRIBEDATABASERESPONSE']._serialized_end=294
+  _globals['_COMPLETESEGMENTREBUILDREQUEST']._serialized_start=296
+  _globals['_COMPLETESEGMENTREBUILDREQUEST']._serialized_end=393
+  _globals['_RESTOREDKAFKATOPIC']._serialized_start=395
+  _globals['_RESTOREDKAFKATOPIC']._serialized_end=492
+  _globals['_COMPLETESEGMENTREBUILDRESPONSE']._serialized_start=494
+  _globals['_COMPLETESEGMENTREBUILDRESPONSE']._serialized_end=544
+  _globals['_DATABASESERVICE']._serialized_start=690
+  _globals['_DATABASESERVICE']._serialized_end=952
 # @@protoc_insertion_point(module_scope)

@@ -51,10 +51,13 @@ class ManifestDemand(Protocol):
         """Subscribes to hints."""
 
     async def want(self) -> Ticket | None:
-        """Asks for a manifest with all that is committed; None if the cluster has no writer, or no broker node has registered."""
+        """Asks for a manifest with all that is committed; None without a writer, or if no broker node has registered or uses remote storage."""
 
     async def stored_sequence(self) -> int | None:
         """Returns the stored number; None if the cluster has no writer."""
+
+    async def overdue_s(self) -> float:
+        """Returns for how long a manifest has been wanted while none was stored; 0 if none is wanted."""
 
     async def claim(self) -> str | None:
         """Records that the cluster has a writer. Returns its id if a manifest is wanted, and no other writer has the turn."""
@@ -138,6 +141,10 @@ class AwaitedManifests:
         """
         if await self.is_exposed():
             await self.wait(MAX_POSITION_WAIT_S, is_patient=False)
+
+    async def overdue_s(self) -> float:
+        """Returns for how long changes have waited for a manifest while none was stored."""
+        return await self._demand.overdue_s()
 
     async def next_turn(self) -> str | None:
         """Waits a while until the caller is to write a manifest, and returns the cluster's id; None if none is wanted."""

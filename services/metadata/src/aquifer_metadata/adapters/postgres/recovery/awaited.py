@@ -21,11 +21,16 @@ HAD_BROKERS: Final = (
 _TURN_S: Final = 2.0
 _UNSIGNALLED_POLL_S: Final = 0.1
 _LAST_EXPORT: Final = "coalesce((SELECT manifest_sequence FROM cluster_recovery), 0)"
+# Nothing else ends the waiting once an operator has removed the storage services for good.
+_USES_BUCKET: Final = "(SELECT coalesce(bool_or(broker_log_address <> ''), true) FROM broker)"
 _WANT: Final = text(f"""
 UPDATE awaited_manifest SET wanted_sequence = greatest(wanted_sequence, {_LAST_EXPORT} + 1), overdue_since = coalesce(overdue_since, now())
-WHERE {HAD_BROKERS} RETURNING {_LAST_EXPORT} + 1, CAST(extract(epoch FROM now() - overdue_since) AS float8)
+WHERE ({HAD_BROKERS}) AND {_USES_BUCKET} RETURNING {_LAST_EXPORT} + 1, CAST(extract(epoch FROM now() - overdue_since) AS float8)
 """)
 _STORED: Final = text("SELECT stored_sequence FROM awaited_manifest")
+_OVERDUE: Final = text(
+    f"SELECT CAST(extract(epoch FROM now() - overdue_since) AS float8) FROM awaited_manifest WHERE {_USES_BUCKET}"
+)
 _IS_FREE: Final = "wanted_sequence > stored_sequence AND coalesce(claimed_until < now(), true)"
 _LOOK: Final = text(f"SELECT {_IS_FREE} FROM awaited_manifest")
 _REGISTER: Final = text("INSERT INTO awaited_manifest (id) VALUES (1) ON CONFLICT DO NOTHING")
@@ -73,6 +78,9 @@ class SqlManifestDemand:
     async def stored_sequence(self) -> int | None:
         sequence: int | None = await self._database.scalar(_STORED)
         return sequence
+
+    async def overdue_s(self) -> float:
+        return await self._database.scalar(_OVERDUE) or 0.0
 
     async def claim(self) -> str | None:
         if (is_free := await self._database.scalar(_LOOK)) is None:
