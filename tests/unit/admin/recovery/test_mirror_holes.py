@@ -155,3 +155,23 @@ async def test_a_record_with_an_old_timestamp_does_not_displace_a_late_segment(l
     lost.bucket.upload(time_ms=builders.BASE_TIMESTAMP_MS)
     journal = (await lost.rebuild()).journal
     assert (len(journal.awaited), journal.partitions[0].untiered_from) == (1, 10)
+
+
+async def test_nor_does_it_beside_a_damaged_mirror_if_its_file_is_newer_than_the_segment(lost):
+    lost.bucket.tier(0, 9).missing_keys.append("late.log")
+    del lost.bucket.stored[lost.bucket.mirror(Bounds().encode())]
+    lost.bucket.mirror(Bounds(0, 0, 10, 0).encode())
+    lost.bucket.wal_epoch = builders.BASE_TIMESTAMP_MS + 30_000
+    lost.bucket.upload(time_ms=builders.BASE_TIMESTAMP_MS)
+    journal = (await lost.rebuild()).journal
+    assert journal.damage
+    assert (len(journal.awaited), journal.partitions[0].untiered_from) == (1, 10)
+
+
+async def test_a_rebuild_names_the_offsets_at_which_a_deleted_batch_may_have_returned(lost):
+    """No later batch of its producer proves where it was."""
+    lost.write((1, 2), (2, 1))
+    lost.database.log_start_offset = 2
+    del lost.bucket.stored[next(iter(lost.bucket.stored))]
+    journal = (await lost.rebuild()).journal
+    assert any("offsets 3-4 may have records that were deleted" in each for each in journal.damage)

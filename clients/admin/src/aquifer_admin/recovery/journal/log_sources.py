@@ -5,6 +5,7 @@ import time
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, takewhile
+from typing import Final
 
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.wal import WalFileId
@@ -20,6 +21,8 @@ from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.stale import Verdict
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, with_awaited
+
+_CLOCK_ERROR_MS: Final = 5_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,7 +91,21 @@ class LogSources:
             for end in (offsets.start, offsets.stop)
         )
         stored = (RecordBatch(each.placeholder) for each in self.spool.undecided(self.key))
-        return any(after_ms < batch.max_timestamp_ms <= until_ms for batch in stored)
+        # Producers choose their timestamps, but no segment has a file whose WAL epoch began after its copy.
+        copied_ms = max(
+            (each.metadata.event_timestamp_ms for each in self.lacking if each.offsets == offsets),
+            default=math.inf,
+        )
+        return any(
+            after_ms < batch.max_timestamp_ms <= until_ms
+            and coordinates_of(batch).file.epoch <= copied_ms + _CLOCK_ERROR_MS
+            for batch in stored
+        )
+
+    def lacks_deleted(self, tiered: TieredPart) -> bool:
+        """Whether the journal lacks offsets below the log start that no segment has."""
+        holes = self.spool.gaps(self.key, tiered.end_offset, tiered.start_offset)
+        return bool(holes) and holes[0].start < tiered.start_offset
 
     def passed(self) -> list[Passed]:
         """Returns the batches that belong in holes of the mirror."""

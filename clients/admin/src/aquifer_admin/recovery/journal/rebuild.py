@@ -237,14 +237,22 @@ class _Rebuild:
         ):
             if writer is not None:
                 await writer.begin_shard(shard)
-            stale = StaleBatches(self._spool, shards.generation_of(shard), self._files, self._wal)
+            generation = shards.generation_of(shard)
+            stale = StaleBatches(self._spool, generation, self._files, self._wal)
             while page := list(islice(of_shard, _AT_ONCE)):
                 for key, (tiered, producers) in zip(
                     page, await in_parallel(map(self._read_tiered_state, page)), strict=True
                 ):
                     by_key = self._logs[key].is_compacted and not keep_stale
                     verdicts = await stale.judge(key, is_compacted=by_key)
-                    await self._replay(key, tiered, producers, writer, verdicts)
+                    await self._replay(
+                        key,
+                        tiered,
+                        producers,
+                        writer,
+                        verdicts,
+                        lacks_rounds=bool(generation.damage),
+                    )
                     advance(1)
         self._result.partitions.sort(key=lambda log: (log.topic, log.topic_id, log.partition))
         if writer is not None:
@@ -431,8 +439,11 @@ class _Rebuild:
         producers: ProducerState,
         writer: GenerationWriter | None,
         verdicts: Mapping[Coordinates, Verdict],
+        *,
+        lacks_rounds: bool,
     ) -> None:
-        log, entries = self._sources(key).replay(tiered, producers, verdicts)
+        sources = self._sources(key)
+        log, entries = sources.replay(tiered, producers, verdicts)
         if writer is None:
             deque(entries, maxlen=0)
         else:
@@ -444,6 +455,11 @@ class _Rebuild:
         gaps = without(log.gaps, self._logs[key].accepted)
         for text in (*(f"offsets {offsets_text(gap)} are missing" for gap in gaps), *log.damage):
             self._note_damage(key, text)
+        # Nothing tells a deleted batch of a lost round from an acknowledged one that the mirror never had, so both are kept.
+        if lacks_rounds and log.appended and sources.lacks_deleted(tiered):
+            self._note_damage(
+                key, f"offsets {offsets_text(log.appended)} may have records that were deleted"
+            )
         self._result.awaited.update(segment.segment_id.id for segment in tiered.awaited)
         topic_id, partition = split_key(key)
         self._result.partitions.append(

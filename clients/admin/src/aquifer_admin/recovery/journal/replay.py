@@ -71,6 +71,7 @@ class LogReplay:
     Attributes:
         rewind_offset: Records from this offset on may have had other offsets when the restored group offsets were committed.
         reordered_from: The first offset that this rebuild assigned; None if it assigned none.
+        appended: The offsets of the batches that the mirror lacks, and that follow its end.
         left_out: The number of stored batches that are duplicates, or that a commit would refuse.
         stale: The file of each batch that is left out because acknowledged ones have overtaken it.
         overtaken: The offsets of such batches that are appended.
@@ -93,6 +94,7 @@ class LogReplay:
         self.damage: list[str] = []
         self.rewind_offset: int | None = None
         self.reordered_from: int | None = None
+        self.appended = range(0)
         self.left_out = 0
         self.stale: list[WalFileId] = []
         self.overtaken: list[range] = []
@@ -183,6 +185,7 @@ class LogReplay:
             first = self.end_offset
             self._append(entry := self._placed(stored, epoch))
             self._check(entry, batch_of(entry))
+            self.appended = range(self.appended.start if self.appended else first, self.end_offset)
             self._note_overtaken(range(first, self.end_offset), verdict)
             yield entry
         if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
