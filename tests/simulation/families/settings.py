@@ -1,8 +1,13 @@
 """Each setting that decides what is kept is changed and taken back, with deletions before, between and after."""
 
+import asyncio
 import itertools
 
+from simulation import checks
+from simulation.machine.world import world
+from simulation.operations import records, settings
 from simulation.operations.keeping import OF_CLUSTERS, OF_TOPICS
+from simulation.operations.registry import side_event, side_operation
 from simulation.plan import Plan, in_runs
 
 _DELETIONS = (
@@ -12,6 +17,41 @@ _DELETIONS = (
     (None, "delete_topic", "restore"),
 )
 """The operations before, between and after the two changes."""
+
+
+@side_event
+async def delay_declarations(site):
+    """No broker can declare a log start until the round's recovery, as if it were the last to reach a restarted metadata service."""
+    world.failing_methods.add("DeclareLogStarts")
+
+    async def repair():
+        world.failing_methods.clear()
+        await asyncio.sleep(2)
+
+    site.repairs.append(repair)
+
+
+@side_event
+async def restart_before_declaring(site):
+    """All brokers restart between the round's operations and their declarations."""
+    await delay_declarations(site)
+
+    async def repair():
+        site.cluster.kill(*site.cluster.brokers)
+        await site.cluster.start(*site.cluster.brokers)
+
+    site.repairs.append(repair)
+
+
+@side_operation
+async def delete_and_tier(life):
+    """Deletes records, and switches tiering on within the same round."""
+    await records.delete_records(life)
+    await checks.verify(life)
+    is_tiered = await settings.enable_tiering(life)
+    await life.work()
+    await asyncio.sleep(8)
+    return is_tiered
 
 
 def plans(_chance):
@@ -72,4 +112,8 @@ def _untiered_deletions():
         (("day_passes",), ("stop_metadata",), (), ("lose_database",)),
     ):
         rounds = [(), (), wait, during, after, loss, (), ()]
+        yield Plan(layout="disks", scripts=scripts, events=rounds)
+    scripts = [(*first, None, "delete_and_tier", "delete_records") for first in beginnings]
+    for delay in ("delay_declarations", "restart_before_declaring"):
+        rounds = [(), (), ("minutes_pass",) * 3, (delay,), ()]
         yield Plan(layout="disks", scripts=scripts, events=rounds)

@@ -165,7 +165,9 @@ class _Call:
         if self._status is not None:
             return
         self.connection = self._channel.connect()
-        if self.connection:
+        if self.method.rpartition("/")[2] in world.failing_methods:
+            self.process.call_later(world.latency_s(), self.end, StatusCode.UNAVAILABLE, _GONE)
+        elif self.connection:
             self._begin(self.connection.server)
         elif failure := self._channel.failure():
             self.process.call_later(world.latency_s(), self.end, StatusCode.UNAVAILABLE, failure)

@@ -45,6 +45,8 @@ class World:
         """The gRPC requests from one host to another, without health checks."""
         self.names = {}
         """The hosts behind each DNS name."""
+        self.failing_methods = set()
+        """The names of the gRPC methods whose requests do not arrive."""
         self.unacknowledged_s, self._silence_timers = {}, []
         self.listeners = {}
         self.held = []

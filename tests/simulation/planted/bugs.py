@@ -341,6 +341,15 @@ BUGS = (
         scenario="stateless/in_wal_files/produce,delete_records,empty_trash,restore_segments",
     ),
     Bug(
+        name="late-declaration-gets-grace",
+        description="A restarted broker forgets that a deletion was untiered, so it can be undone once tiering has begun.",
+        module="aquifer_broker.cluster.start_declarations",
+        old="_UNTIERED in marks",
+        new="False",
+        rule=4,
+        scenario="disks/classic+single_replica/restart_before_declaring,delete_and_tier",
+    ),
+    Bug(
         name="crash-undoes-delete-records",
         description="A broker forgets a log's start when it restarts, so deleted records return.",
         module="aquifer_broker.log.dirs.checkpoints",

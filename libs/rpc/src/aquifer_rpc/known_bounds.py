@@ -6,7 +6,7 @@ from typing import Final
 from aquifer.metadata.v1 import audit_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.health.bounds import Basis, Divergence, KnownBounds, Loss, Move
+from aquifer_core.health.bounds import Basis, Declaration, Divergence, KnownBounds, Loss, Move
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.runtime.gathered import RequestBatcher
 
@@ -70,18 +70,22 @@ class SharedDeclarations:
 
     async def _send(self, starts: Sequence[tuple[TopicIdPartition, int]]) -> list[None]:
         # Of several starts of a partition, the highest stays.
-        await declare_log_starts(self._channel, list(dict(sorted(starts)).items()))
+        highest = dict(sorted(starts))
+        await declare_log_starts(self._channel, [Declaration(*start) for start in highest.items()])
         return [None] * len(starts)
 
 
-async def declare_log_starts(
-    channel: Channel, starts: Sequence[tuple[TopicIdPartition, int]]
-) -> None:
+async def declare_log_starts(channel: Channel, starts: Sequence[Declaration]) -> None:
     """Announces log starts before records are deleted, so that the audit does not report a loss."""
     request = pb.DeclareLogStartsRequest(
         starts=[
-            pb.LogStart(topic_id=str(where.topic_id), partition=where.partition, offset=offset)
-            for where, offset in starts
+            pb.LogStart(
+                topic_id=str(where.topic_id),
+                partition=where.partition,
+                offset=offset,
+                is_untiered=is_untiered,
+            )
+            for where, offset, is_untiered in starts
         ]
     )
     await call_unary(AuditServiceStub(channel).DeclareLogStarts, request)

@@ -10,7 +10,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.audit_service_pb2 import AcceptGapsRequest
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_core.health.bounds import Basis
+from aquifer_core.health.bounds import Basis, Declaration
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.bounds_audit import BoundsAudit
@@ -50,7 +50,7 @@ class Cluster:
         return [(each.code, each.severity) for each in found]
 
     async def declare(self, offset):
-        await declare_log_starts(self.channel, [(self.where, offset)])
+        await declare_log_starts(self.channel, [Declaration(self.where, offset)])
 
     async def accept(self):
         request = AcceptGapsRequest(topic_id=self.topic_id, moved_partitions=[0])

@@ -6,7 +6,7 @@ import builders
 import pytest
 from aquifer_core.errors import CorruptDataError, UnavailableError
 from aquifer_core.state import RemoteLogSegmentState
-from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster import change_log, tiering_switch
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
@@ -67,8 +67,10 @@ class Service:
     async def delete(self, offset):
         await self.log.update_earliest_log_offset(self.where, offset, 100)
 
-    async def declare(self, offset):
-        await self.fates.declare([DeclaredStart(self.where.topic_id, self.where.partition, offset)])
+    async def declare(self, offset, *, is_untiered=False):
+        where = self.where
+        start = DeclaredStart(where.topic_id, where.partition, offset, is_untiered)
+        await self.fates.declare([start])
 
     async def report(self, offset, epoch=1):
         where = self.where
@@ -357,6 +359,46 @@ async def test_a_rebuild_makes_a_deletion_that_only_the_disks_show_final_unless_
 
     await now.delete(60)
     assert await now.deleted() == (kept_start, 60)
+
+
+async def test_an_untiered_deletion_is_final_although_it_is_declared_after_tiering_began(service):
+    """The leader reports none, the same or a higher start first. Its first segment has left the log by then in the last case."""
+    for reported in (None, 60, 80):
+        now = service(DAY)
+        now.where = builders.topic_id_partition(topic=f"reported-{reported}")
+        first = await brought_to(now.log, builders.remote_segment(now.where, 0, 69), FINISHED)
+        await now.tier(70, 99)
+        if reported:
+            await now.delete(reported)
+        if reported == 80:
+            await move(now.log, first, DELETING, GONE)
+
+        for _ in range(2):
+            await now.declare(60, is_untiered=True)
+
+        await now.delete(80)
+        assert await now.deleted() == (60, 80), reported
+
+
+@pytest.mark.wide
+async def test_a_late_untiered_declaration_spares_the_earlier_segments_in_the_trash(service, age):
+    now = service(DAY)
+    await brought_to(now.log, builders.remote_segment(now.where, 0, 49), GONE)
+    await move_deletion(now.log, now.where, MARKED, DELETION_STARTED, FORGOTTEN)
+    await age(20 * HOUR)
+    topic_id = to_uuid(now.where.topic_id)
+    await now.database.write(
+        lambda each: tiering_switch.reopen(each, topic_id, now_ms=0, trace_id="")
+    )
+    await now.delete(80)
+
+    await now.declare(60, is_untiered=True)
+
+    listed = await now.listed()
+    assert listed.kept_start_offset == 0
+    assert [(each.start_offset, each.end_offset) for each in listed.final] == [(50, 60)]
+    await age(4 * HOUR)
+    assert await now.deleted() == (60, 80)
 
 
 @pytest.mark.wide

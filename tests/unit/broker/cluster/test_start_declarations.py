@@ -6,6 +6,7 @@ from aquifer_broker.cluster.start_declarations import StartDeclarations
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.errors import UnavailableError
+from aquifer_core.health.bounds import Declaration
 from aquifer_core.ids import TopicIdPartition
 from fixtures.broker.logs import TOPIC_ID, client_batch
 from fixtures.polling import eventually
@@ -35,8 +36,23 @@ async def test_retention_deletes_only_what_it_has_declared(tmp_path):
         while await log.apply_local_retention():
             assert log.log_start_offset <= declared[-1][1][1]
 
-    assert declared[0] == (0, (WHERE, 2))
-    assert declared[-1] == (2, (WHERE, 3))
+    assert declared[0] == (0, Declaration(WHERE, 2, is_untiered=True))
+    assert declared[-1] == (2, Declaration(WHERE, 3, is_untiered=True))
+
+
+async def test_a_declaration_says_what_the_log_is_when_it_deletes(tmp_path):
+    declared = []
+
+    async def declare(starts):
+        declared.extend(starts)
+
+    async with LogManager([tmp_path], broker_id=1, cluster_id="c", declare_starts=declare) as logs:
+        log = await logs.open_log(WHERE, LogConfig())
+        await logs.declare_starts([(WHERE, 5)])
+        log.update_config(LogConfig(remote_storage_enable=True))
+        await logs.declare_starts([(WHERE, 7)])
+
+    assert declared == [Declaration(WHERE, 5, is_untiered=True), Declaration(WHERE, 7)]
 
 
 async def test_concurrent_declarations_share_a_call_and_wait_for_it():
@@ -49,7 +65,7 @@ async def test_concurrent_declarations_share_a_call_and_wait_for_it():
     declarations = StartDeclarations(send, wait_s=60)
     async with declarations.loop:
         partitions = [TopicIdPartition(TOPIC_ID, "t", number) for number in range(1500)]
-        await asyncio.gather(*(declarations.declare([(each, 1)]) for each in partitions))
+        await asyncio.gather(*(declarations.declare([Declaration(each, 1)]) for each in partitions))
 
         assert calls == [1000, 500]
 
@@ -65,10 +81,10 @@ async def test_an_outage_delays_the_declaration_but_not_the_deletion():
     declarations = StartDeclarations(send, wait_s=600)
     async with declarations.loop:
         for offset in (5, 9, 7):
-            await declarations.declare([(WHERE, offset)])
+            await declarations.declare([Declaration(WHERE, offset)])
         is_up.set()
 
-        assert await eventually(lambda: recorded) == [(WHERE, 9)]
+        assert await eventually(lambda: recorded) == [Declaration(WHERE, 9)]
 
 
 async def test_a_declaration_outlives_a_restart_during_an_outage(tmp_path):
@@ -82,11 +98,11 @@ async def test_a_declaration_outlives_a_restart_during_an_outage(tmp_path):
 
     before = StartDeclarations(fail, directory=tmp_path)
     async with before.loop:
-        await before.declare([(WHERE, 5)])
-        await before.declare([(WHERE, 7)])
+        for offset, is_untiered in ((3, True), (5, True), (7, False)):
+            await before.declare([Declaration(WHERE, offset, is_untiered)])
     [path] = tmp_path.iterdir()
     path.write_bytes(path.read_bytes() + b"\ntorn \xff")
 
     async with StartDeclarations(send, directory=tmp_path).loop:
         await eventually(lambda: not path.exists())
-    assert sent == [(WHERE, 7)]
+    assert sent == [Declaration(WHERE, 5, is_untiered=True), Declaration(WHERE, 7)]

@@ -30,7 +30,7 @@ from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.maintenance import LogManagerSettings
 from aquifer_broker.log.manager import LogManager
-from aquifer_broker.log.resources import DeclareStarts, declare_nothing
+from aquifer_broker.log.resources import Declare, declare_nothing
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.identity import PeerIdentity
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
@@ -74,7 +74,7 @@ class Coordinators:
 
 async def start_declarations(
     starting: AsyncExitStack, channel: Channel | None, config: BrokerConfig
-) -> DeclareStarts:
+) -> Declare:
     """Starts the loop that tells the audit of the records that this broker deletes."""
     if channel is None:
         return declare_nothing
@@ -88,7 +88,7 @@ def log_manager(
     config: BrokerConfig,
     cluster_id: str,
     clock: Clock,
-    declare_starts: DeclareStarts = declare_nothing,
+    declare_starts: Declare = declare_nothing,
     metadata: Channel | None = None,
 ) -> LogManager:
     """The manager of the configured log dirs. With `metadata`, it keeps the logs of deleted topics."""

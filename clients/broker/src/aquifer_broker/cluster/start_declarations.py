@@ -9,6 +9,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.errors import AquiferError
+from aquifer_core.health.bounds import Declaration
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.known_bounds import BOUNDS_PER_MESSAGE
 from aquifer_rpc.process.durability import flush_to_disk
@@ -16,17 +17,20 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 logger = structlog.get_logger(__name__)
 
-Send = Callable[[Sequence[tuple[TopicIdPartition, int]]], Awaitable[None]]
+Send = Callable[[Sequence[Declaration]], Awaitable[None]]
+type _Pending = dict[tuple[TopicIdPartition, bool], Declaration]
 
 _WAIT_S: Final = 3.0
 _FILE: Final = "undeclared-log-starts"
+_UNTIERED: Final = "untiered"
 
 
 class StartDeclarations:
     """Declares log starts, many in one call. The owner enters `loop`.
 
     An outage of the metadata service must not fill the disks, so callers then go on, and the declaration follows later.
-    Until then it is kept in a file in `directory`, so that it outlives a restart.
+    Until then it is kept in a file in `directory`, so that it outlives a restart. Tiering can be switched meanwhile, so a log's
+    tiered and untiered deletions are kept apart.
     """
 
     def __init__(
@@ -42,30 +46,30 @@ class StartDeclarations:
             "log start declarations", self._deliver, interval_s=60.0, backoff_max_s=1.0
         )
 
-    async def declare(self, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
+    async def declare(self, starts: Sequence[Declaration]) -> None:
         """Returns when the log starts are recorded, or the metadata service is found to be unavailable."""
         if not starts:
             return
-        for where, offset in starts:
-            self._pending[where] = max(offset, self._pending.get(where, 0))
+        for start in starts:
+            _add(self._pending, start)
         self.loop.wake()
         if not self._is_behind:
             ended = self._next_round
             with suppress(TimeoutError):
                 await asyncio.wait_for(ended.wait(), self._wait_s)
             self._is_behind |= not ended.is_set()
-        if self._path and (left := [start for start in starts if start[0] in self._pending]):
+        if self._path and (left := [start for start in starts if _key(start) in self._pending]):
             await asyncio.to_thread(_append, self._path, left)
 
     async def _deliver(self) -> None:
         ended, self._next_round = self._next_round, asyncio.Event()
         try:
-            waiting = iter(list(self._pending.items()))
+            waiting = iter(list(self._pending.values()))
             while some := list(islice(waiting, BOUNDS_PER_MESSAGE)):
                 await self._send(some)
-                for where, offset in some:
-                    if self._pending[where] == offset:
-                        del self._pending[where]
+                for start in some:
+                    if self._pending[_key(start)] == start:
+                        del self._pending[_key(start)]
         except Exception:
             self._is_behind = True
             raise
@@ -78,25 +82,35 @@ class StartDeclarations:
             ended.set()
 
 
-def _append(path: Path, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
+def _key(start: Declaration) -> tuple[TopicIdPartition, bool]:
+    return start.where, start.is_untiered
+
+
+def _add(pending: _Pending, start: Declaration) -> None:
+    if start.offset >= pending.get(_key(start), start).offset:
+        pending[_key(start)] = start
+
+
+def _append(path: Path, starts: Sequence[Declaration]) -> None:
     """Appends declarations to the file. Each line begins with its line break, so that a torn one spoils no other."""
     try:
         with path.open("a") as file:
-            for tip, offset in starts:
-                file.write(f"\n{tip.topic_id} {tip.topic} {tip.partition} {offset}")
+            for tip, offset, is_untiered in starts:
+                mark = f" {_UNTIERED}" if is_untiered else ""
+                file.write(f"\n{tip.topic_id} {tip.topic} {tip.partition} {offset}{mark}")
             file.flush()
             flush_to_disk(file.fileno())
     except OSError as error:
         logger.warning("log_starts_not_saved", path=str(path), error=str(error))
 
 
-def _read(path: Path) -> dict[TopicIdPartition, int]:
-    """Reads the saved declarations. What cannot be read costs only a false finding of the audit."""
-    starts: dict[TopicIdPartition, int] = {}
+def _read(path: Path) -> _Pending:
+    """Reads the saved declarations. What cannot be read costs a false finding of the audit, and can give a final deletion a grace period."""
+    starts: _Pending = {}
     with suppress(OSError):
         for line in path.read_text(errors="replace").splitlines():
             with suppress(ValueError, AquiferError):
-                topic_id, topic, number, offset = line.split()
+                topic_id, topic, number, offset, *marks = line.split()
                 where = TopicIdPartition(KafkaUuid.parse(topic_id), topic, int(number))
-                starts[where] = max(int(offset), starts.get(where, 0))
+                _add(starts, Declaration(where, int(offset), _UNTIERED in marks))
     return starts

@@ -12,6 +12,7 @@ from aquifer_core.cluster_metadata.topology import UNKNOWN_DIRECTORY
 from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.formats.log_dir.segment_files import partition_directory
+from aquifer_core.health.bounds import Declaration
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
@@ -29,7 +30,7 @@ from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.presence import Slot
-from aquifer_broker.log.resources import DeclareStarts, LogResources, declare_nothing
+from aquifer_broker.log.resources import Declare, LogResources, declare_nothing
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.tail.log import Tail
@@ -61,7 +62,7 @@ class LogManager:
         default_config: LogConfig | None = None,
         settings: LogManagerSettings | None = None,
         clock: Clock | None = None,
-        declare_starts: DeclareStarts = declare_nothing,
+        declare_starts: Declare = declare_nothing,
         ask_fates: AskFates | None = None,
     ) -> None:
         """Does no I/O before the context is entered.
@@ -70,7 +71,7 @@ class LogManager:
             log_dirs: `log.dirs`.
             ask_fates: Says which deleted topics can be restored. Without it, their logs are not kept.
         """
-        self.declare_starts: Final = declare_starts
+        self._declare = declare_starts
         self._clock = clock or SystemClock()
         self._default_config = default_config or LogConfig()
         self._dirs = LogDirSet(
@@ -478,6 +479,16 @@ class LogManager:
         """Calls the listener when a log in the trash is given up, and again when its disk's room for it changes; it must not block."""
         if self._trash:
             self._trash.listeners.append(listener)
+
+    async def declare_starts(self, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
+        """Declares the starts to which logs are about to rise, and whether each log is tiered now. It does not fail."""
+        await self._declare(
+            [Declaration(where, offset, self._is_untiered(where)) for where, offset in starts]
+        )
+
+    def _is_untiered(self, partition: TopicIdPartition) -> bool:
+        log = self._logs.get((partition.topic, partition.partition))
+        return log is not None and log.topic_id_partition == partition and not log.tiering_enabled
 
     async def write_checkpoints(self) -> None:
         """Writes the checkpoint files of every log dir now."""

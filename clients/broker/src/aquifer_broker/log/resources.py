@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
+from aquifer_core.health.bounds import Declaration
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 
@@ -12,10 +13,12 @@ from aquifer_broker.log.retention.file_cleaner import FileCleaner
 
 DeclareStarts = Callable[[Sequence[tuple[TopicIdPartition, int]]], Awaitable[None]]
 """Tells the audit that the records below these offsets are about to be deleted on purpose. It does not fail."""
+Declare = Callable[[Sequence[Declaration]], Awaitable[None]]
+"""The same for starts that say whether their logs are tiered."""
 
 
 async def declare_nothing(_: object) -> None:
-    """The `DeclareStarts` of a log that has no metadata service to tell."""
+    """Stands in for both where there is no metadata service to tell."""
 
 
 def _ignore(_: object) -> None:

@@ -55,6 +55,14 @@ class Divergence(NamedTuple):
     end_offset: int
 
 
+class Declaration(NamedTuple):
+    """A log start that is about to rise on purpose. If the log `is_untiered`, the deletion is final."""
+
+    where: TopicIdPartition
+    offset: int
+    is_untiered: bool = False
+
+
 class KnownBounds(NamedTuple):
     """What the audit last knew of a log.
 

@@ -29,11 +29,12 @@ class StoredBounds(NamedTuple):
 
 
 class DeclaredStart(NamedTuple):
-    """An offset up to which a log's start is about to rise on purpose."""
+    """An offset up to which a log's start is about to rise on purpose. `is_untiered` is what the log was then, whatever it is now."""
 
     topic_id: KafkaUuid
     partition: int
     offset: int
+    is_untiered: bool = False
 
 
 class EarlyDeletion(NamedTuple):

@@ -109,6 +109,10 @@ class KeptStart:
             start = step.end_offset
         return replace(self, offset=min(self.offset, log_start_offset), steps=steps)
 
+    def before_rise_to(self, offset: int) -> Self:
+        """Leaves out the step with which the log start has reached an offset, and all later ones."""
+        return replace(self, steps=[step for step in self.steps if step.end_offset < offset])
+
     def within(self, log_start_offset: int, since_ms: int) -> Self:
         """Turns the part of the kept start above a log start into a step that is due, and can still be taken back."""
         if self.offset <= log_start_offset:

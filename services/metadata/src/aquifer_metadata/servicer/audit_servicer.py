@@ -98,7 +98,12 @@ class AuditServicer(AuditServiceServicer):
         self, request: pb.DeclareLogStartsRequest, context: object
     ) -> pb.DeclareLogStartsResponse:
         starts = [
-            DeclaredStart(uuid_from_pb(start.topic_id, "topic_id"), start.partition, start.offset)
+            DeclaredStart(
+                uuid_from_pb(start.topic_id, "topic_id"),
+                start.partition,
+                start.offset,
+                start.is_untiered,
+            )
             for start in request.starts
         ]
         if any(start.offset < 0 for start in starts):

@@ -412,22 +412,26 @@ class LogStart(_message.Message):
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     PARTITION_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
+    IS_UNTIERED_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     partition: _builtins.int
     """Partition number."""
     offset: _builtins.int
     """The records below this offset are about to be deleted. At most the high watermark."""
+    is_untiered: _builtins.bool
+    """The log was not tiered when it deleted them. The deletion is then final, even if tiering has begun before this arrives."""
     def __init__(
         self,
         *,
         topic_id: _builtins.str = ...,
         partition: _builtins.int = ...,
         offset: _builtins.int = ...,
+        is_untiered: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_untiered", b"is_untiered", "offset", b"offset", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -116,7 +116,7 @@ async def declare_starts(connection: AsyncConnection, starts: Sequence[DeclaredS
     """Records that log starts are about to rise on purpose. Lower offsets and unknown partitions are ignored."""
     rows = [
         {"topic_id": to_uuid(topic_id), "partition": partition, "start_offset": offset}
-        for topic_id, partition, offset in starts
+        for topic_id, partition, offset, _ in starts
     ]
     await connection.execute(_DECLARE, _given(rows))
 

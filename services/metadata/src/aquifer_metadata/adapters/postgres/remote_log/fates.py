@@ -109,7 +109,8 @@ class Fates:
 
         Those of a topic that has never been tiered are only in its bounds, until `tiering_begins`.
         """
-        offsets = {(to_uuid(each.topic_id), each.partition): each.offset for each in sorted(starts)}
+        late = await self._declare_late(_highest(each for each in starts if each.is_untiered))
+        offsets = _highest(e for e in starts if not (e.is_untiered and _key_of_start(e) in late))
         switched_off = _by_key(await self._database.rows(untiered.OF_DECLARATIONS, _given(offsets)))
 
         def declared(key: Key, row: Row[Any]) -> KeptStart:
@@ -123,6 +124,26 @@ class Fates:
             return self._after_rise(kept, row, row.earliest_log_offset, offsets[key])
 
         await self.change(offsets, declared)
+
+    async def _declare_late(self, offsets: Mapping[Key, int]) -> Collection[Key]:
+        """Makes the deletions of untiered logs final where tiering has begun since, and returns those partitions.
+
+        A leader's report may have arrived first, and given the records a grace period.
+        """
+        if not offsets:
+            return ()
+        logs = _by_key(await self._database.rows(untiered.OF_LATE_DECLARATIONS, _given(offsets)))
+
+        def final(key: Key, row: Row[Any]) -> KeptStart:
+            kept = self.current(row)
+            before = kept.before_rise_to(offsets[key])
+            return kept.completed_by(
+                self._after_untiered_rise(before, row, logs[key], offsets[key])
+            )
+
+        if logs:
+            await self.change(logs, final)
+        return logs
 
     async def found_on_disks(self, connection: AsyncConnection, starts: Mapping[Key, int]) -> None:
         """Records the deletions of untiered topics whose declarations a rebuild has lost, given the log starts that brokers report."""
@@ -275,6 +296,14 @@ class Fates:
 
 def _given(keys: Collection[Key]) -> dict[str, object]:
     return {"topic_ids": [key[0] for key in keys], "partitions": [key[1] for key in keys]}
+
+
+def _key_of_start(start: DeclaredStart) -> Key:
+    return to_uuid(start.topic_id), start.partition
+
+
+def _highest(starts: Iterable[DeclaredStart]) -> dict[Key, int]:
+    return {_key_of_start(each): each.offset for each in sorted(starts)}
 
 
 def _by_key(logs: Iterable[Row[Any]]) -> dict[Key, Row[Any]]:

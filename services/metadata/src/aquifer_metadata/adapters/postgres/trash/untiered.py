@@ -12,9 +12,11 @@ The history of the segments has these facts. A rebuild loses the history, and sa
 from typing import Final
 
 from aquifer_core.cluster_metadata.trash import REBUILT
-from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
+from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy import TextClause, text
 
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 
 GIVEN: Final = (
@@ -28,7 +30,7 @@ _GONE: Final = f"""LEFT JOIN trashed_end f USING (topic_id, partition), LATERAL 
       SELECT FROM remote_log_segment_event e
       WHERE e.segment_id = x.segment_id AND e.to_state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND {IS_FAILED_COPY}))) AS gone_offset,
     greatest(f.deleted_ms, max(timestamp_ms)) AS last_ms, coalesce(min(version), 1) = 0 AS is_purged
-  FROM remote_log_segment_event x WHERE {_OWN} AND segment_id IS NOT NULL) gone"""
+  FROM remote_log_segment_event x WHERE {_OWN} AND segment_id IS NOT NULL AND {{events}}) gone"""
 # An erasure or a restore waits until the segments have arrived in the trash, and then takes them out of it.
 _TERMS: Final = f"""gone_ms, coalesce((SELECT untiered_grace_ms FROM remote_log_partition x WHERE {_OWN}), f.keep_ms) AS grace_ms,
   EXISTS (SELECT FROM trash_request r WHERE r.topic_id = q.topic_id AND r.updated_ms >= gone_ms) AS is_taken"""
@@ -41,14 +43,14 @@ def _while_off(logs: str) -> TextClause:
     """The segments of these logs may still be on their way to the trash."""
     return text(f"""
 SELECT q.*, {_TERMS}, greatest(gone_offset, (SELECT max(highest_offset) + 1 FROM remote_log_epoch x WHERE {_OWN})) AS tiered_offset
-FROM ({logs}) q {_GONE}, LATERAL (SELECT CASE WHEN NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN}) THEN last_ms END AS gone_ms) timed
+FROM ({logs}) q {_GONE.format(events="true")}, LATERAL (SELECT CASE WHEN NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN}) THEN last_ms END AS gone_ms) timed
 """)
 
 
-def _at_beginning(logs: str) -> TextClause:
+def _at_beginning(logs: str, events: str = "true") -> TextClause:
     """`logs` has a `start_offset`, which is only an upper bound of the log start unless it `is_exact`. A purge's events do not say where segments ended."""
     return text(f"""
-SELECT q.*, {_TERMS}, gone_offset AS tiered_offset FROM ({logs}) q {_GONE}, LATERAL (SELECT last_ms AS gone_ms) timed
+SELECT q.*, {_TERMS}, gone_offset AS tiered_offset FROM ({logs}) q {_GONE.format(events=events)}, LATERAL (SELECT last_ms AS gone_ms) timed
 WHERE NOT is_purged AND (start_offset > gone_offset OR is_exact)
 """)
 
@@ -64,6 +66,14 @@ WHERE {_WAS_TIERED} OR NOT EXISTS (SELECT FROM partition_bounds x WHERE {_OWN} A
 OF_BOUNDS: Final = _at_beginning(f"""
 SELECT topic_id, partition, start_offset, false AS is_exact FROM partition_bounds q WHERE topic_id = :topic_id AND (
   NOT EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN}) OR EXISTS (SELECT FROM remote_log_segment_event x WHERE {_OWN} AND gone_segment IS NOT NULL))""")
+_TIERING_ENDED: Final = f"""(SELECT max(version) FROM remote_log_segment_event x
+  WHERE {_OWN} AND delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:d})"""
+OF_LATE_DECLARATIONS: Final = _at_beginning(
+    f"""SELECT topic_id, partition, 0 AS start_offset, true AS is_exact FROM {GIVEN} LEFT JOIN {HOSTED} t USING (topic_id)
+WHERE lower(trim(t.configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true' OR EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN} AND delete_state IS NULL)""",
+    f"version < {_TIERING_ENDED}",
+)
+"""For declarations that arrive after tiering has begun. The segments that have been deleted since then do not count."""
 # An empty or outdated database lacks what Apache Kafka has copied.
 _IS_COMPLETE: Final = f"(SELECT admission = 'admitted' FROM cluster) AND NOT {DELETION_SUSPENDED}"
 OF_KAFKA_REPORT: Final = _at_beginning(f"""
