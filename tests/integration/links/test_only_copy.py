@@ -1,5 +1,8 @@
 """A copy is neither deleted nor continued unless its source is known to have the same records."""
 
+import shutil
+
+import psycopg
 import pytest
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.errors import AquiferError
@@ -69,6 +72,40 @@ async def test_another_history_moves_no_group_and_deletes_no_record(linked_pair)
 
     with pytest.raises(AquiferError, match="only copy"):
         await target.json(DELETE)
+    assert await read_committed(pair.bootstrap, "t") == [b"old 0", b"old 1"]
+
+
+async def test_a_restore_that_brings_back_the_present_leader_epoch_is_noticed(
+    linked_pair, tmp_path
+):
+    """The link sees no election, and the source's log ends where it did."""
+    pair, source = linked_pair, linked_pair.source
+    await pair.create()
+    await pair.write(b"old 0")
+    listeners = f"PLAINTEXT://127.0.0.1:{pair.theirs().port}"
+
+    async def write_unseen(value):
+        """Writes at another port, and then serves at the link's. Each start and stop raises the epoch."""
+        await source.start(1)
+        await pair.write(value)
+        await source.stop(1)
+        await source.start(1, listeners=listeners)
+
+    await source.stop(1)
+    shutil.copytree(source.root, tmp_path / "backup")
+    await write_unseen(b"old 1")
+    await pair.link()
+    await pair.until_copied(2)
+
+    await source.stop(1)
+    await pair.target.until_errors("link_down")
+    shutil.rmtree(source.root)
+    shutil.copytree(tmp_path / "backup", source.root)
+    async with await psycopg.AsyncConnection.connect(pair.source_dsn) as connection:
+        await connection.execute("UPDATE topic_partition SET leader_epoch = leader_epoch - 4")
+    await write_unseen(b"new 1")
+
+    await until_problem(pair, "other records")
     assert await read_committed(pair.bootstrap, "t") == [b"old 0", b"old 1"]
 
 

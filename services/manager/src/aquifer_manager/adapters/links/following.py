@@ -183,6 +183,12 @@ class Topics:
             listed = [logs[partition] for partition in topic.partitions]
             self._watch(topic, [log for log in listed if isinstance(log, SourceLog)], at_ms)
 
+    def doubt_histories(self) -> None:
+        """Has every copy compared with the source again."""
+        for copy in self.copying.values():
+            for partition in copy.partitions:
+                partition.doubt_history()
+
     def progress(self) -> list[pb.TopicProgress]:
         """Returns the topics' part of the report."""
         now_s = self._context.clock.monotonic_s()

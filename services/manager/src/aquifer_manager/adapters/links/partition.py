@@ -156,6 +156,8 @@ class PartitionCopy:
             has_records = self.extent.start_offset < self.extent.end_offset
             self.is_doubtful, self._is_inherited = has_records and self._is_too_late(configs), False
         error = log if isinstance(log, AquiferError) else None
+        if self.listing.cause and not error:
+            self.doubt_history()
         self.listing.note(error, self._context.clock.monotonic_s())
         if isinstance(log, SourceLog):
             self.seen, self.seen_ms = log, at_ms
@@ -163,6 +165,10 @@ class PartitionCopy:
             if self._first_start is None:
                 self._first_start = log.start
             self._note_progress()
+
+    def doubt_history(self) -> None:
+        """Has the copy's last batch confirmed again. A source that was away may be back from a backup, with the same leader epoch."""
+        self._checked_epoch = None
 
     def adopt(self, extent: SourceRange) -> None:
         """Takes the copy's bounds."""

@@ -59,6 +59,8 @@ _ENTRY_S: Final = 0.001
 _CONTROL_TIMEOUT_S: Final = 10.0
 _FETCH_TIMEOUT_S: Final = 60.0
 _MAX_BLOCKERS: Final = 20
+_ABSENCE_S: Final = 15.0
+"""A look that is this late may have missed an outage of the source."""
 
 
 class LinkRunner:
@@ -88,6 +90,7 @@ class LinkRunner:
         self._look_due_s = self._details_due_s = self._everything_due_s = (
             self._report_due_s
         ) = -math.inf
+        self._looked_s = -math.inf
         self._loop = SupervisedLoop(
             "manager link", self._round, interval_s=_ROUND_S, backoff_max_s=2.0
         )
@@ -122,6 +125,7 @@ class LinkRunner:
         if is_due or promotion:
             await topics.refresh_copies()
             self._source_problem = await _failure(self._look(promotion, is_due=is_due))
+            self._looked_s = self._context.clock.monotonic_s()
             self._context.reaches_source = not self._source_problem
         blockers = [own_problem or "the promotion is stored in the bucket"] if topics.sealed else []
         if promotion:
@@ -210,10 +214,13 @@ class LinkRunner:
         """Reads the source. Group offsets go before the logs, so that no offset is stored for records that the link has not seen."""
         context, topics, clock = self._context, self._topics, self._context.clock
         now_s = clock.monotonic_s()
+        is_late = now_s > max(self._look_due_s, self._looked_s) + _ABSENCE_S
         self._look_due_s = now_s + _ROUND_S / 2 if is_due else self._look_due_s
         source = self._source = self._source or await self._connect()
         if self._source_problem or not source.brokers:
             await source.topics(())
+        if self._source_problem or is_late:
+            topics.doubt_histories()
         is_last = promotion is not None and promotion.is_ripe and bool(promotion.chosen)
         with_details = is_last or (is_due and now_s >= self._details_due_s)
         with_groups = with_details and bool(topics.copying) and GROUPS not in context.link.skipped
