@@ -75,6 +75,7 @@ LAYOUTS |= {
     for name, layout in LAYOUTS.items()
     for kind in ("zones", "dns")
 }
+LAYOUTS["sharded"] = Layout(3, 0, 3)
 SOURCE = Layout(1, 0, 0)
 
 _boots = Counter()

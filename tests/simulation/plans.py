@@ -9,6 +9,7 @@ from simulation.cuts import topology
 from simulation.families import (
     acknowledgements,
     clocks,
+    compactions,
     kafka,
     limits,
     local_copies,
@@ -16,6 +17,8 @@ from simulation.families import (
     readers,
     requests,
     safeguards,
+    shards,
+    sources,
 )
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
@@ -299,6 +302,9 @@ _ENUMERATION = {
     "safeguards": safeguards.plans,
     "promotions": promotions.plans,
     "acknowledgements": acknowledgements.plans,
+    "sources": sources.plans,
+    "shards": shards.plans,
+    "compactions": compactions.plans,
     "rare-events": _rare_events,
     "kafka": kafka.plans,
     "cuts": _cuts,
@@ -332,6 +338,9 @@ def combinations():
     interrupted += ["brokers drain", "brokers remove", "rebalance --apply", "metadata rebuild"]
     return [
         "a promise was read",
+        shards.SPANS_SHARDS,
+        compactions.REFUSED_COMPACTION,
+        compactions.REFUSED_REWRITE,
         *kafka.combinations(),
         "a share group has accepted records",
         "a read replica has served records",

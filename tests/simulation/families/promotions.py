@@ -1,15 +1,13 @@
-"""The manager crashes, or the database is lost, at each call of a promotion that has last records to copy. The operator then repeats it."""
+"""A promotion that has last records to copy is disturbed at each of its calls, or runs while clients write. The operator then repeats it."""
 
 import asyncio
-from contextlib import suppress
 from functools import partial
-from unittest import mock
 
-from aquifer_core.concurrency.shielding import shielded
-
-from simulation.operations import links
+from simulation.operations import links, records, sources  # noqa: F401
+from simulation.operations.moments import at_call
 from simulation.operations.registry import EVENTS, side_event, side_operation
 from simulation.plan import Plan
+from simulation.users.client import failure_of
 
 _CALLS = (
     "ReadClientSettings",
@@ -21,10 +19,9 @@ _CALLS = (
     "PutManifest",
     "OpenLinkedTopics",
 )
-_FAILURES = ("crash_manager", "lose_database")
+_FAILURES = ("crash_manager", "lose_database", "cut_source_power")
 _OPERATIONS = (links.promote_on_word, links.promote_with_fence)
-_PATIENCE_S = 40
-
+_UNDER_LOAD = (*_OPERATIONS, links.promote_by_force)
 
 _begun = []
 
@@ -42,38 +39,89 @@ async def _fail(site, *, failure, call):
     _begun.clear()
     while not _begun:
         await asyncio.sleep(0.01)
-    answered = asyncio.get_running_loop().create_future()
-    wake = partial(answered.get_loop().call_soon, lambda: answered.done() or answered.set_result(1))
-
-    def calling(method):
-        return wake if str(method).endswith(f"/{call}") else None
-
-    with (
-        mock.patch.object(site.cluster.processes["manager"], "calling", calling),
-        suppress(TimeoutError),
-    ):
-        await asyncio.wait_for(shielded(answered), _PATIENCE_S)
-    assert answered.done(), f"no promotion has called {call}"
-    if failure == "lose_database":
-        await EVENTS[failure](site)
-    else:
-        site.cluster.kill("manager")
+    async with at_call([site.cluster.processes["manager"]], call, is_answered=True):
+        if failure == "crash_manager":
+            site.cluster.kill("manager")
+    if failure == "crash_manager":
         await site.cluster.start("manager", patience_s=0)
+    else:
+        await EVENTS[failure](site)
+
+
+async def _write_at_source(life, write):
+    """Returns whether the source has taken the write."""
+    return life.is_linked and not await failure_of(write(), 1)
+
+
+async def _promote_past_write(life, *, operation, call):
+    """A forgotten producer writes once, while the manager is at a call. Its records must arrive, or the command must fail."""
+
+    async def write():
+        async with at_call([life.site.cluster.processes["manager"]], call):
+            await _write_at_source(life, life.write)
+
+    writing = asyncio.create_task(write())
+    is_promoted = await operation(life)
+    await writing
+    return is_promoted
+
+
+async def _promote_under_load(life, *, operation):
+    """Producers write, with and without transactions, until the command ends. A fence must let it succeed all the same."""
+    is_over = False
+
+    async def write():
+        while not is_over:
+            await _write_at_source(life, life.write)
+            await asyncio.sleep(0.4)
+
+    async def transact():
+        while life.is_linked and not is_over:
+            if await records.begin_transaction(life):
+                await asyncio.sleep(0.3)
+                await records.end_transaction(life)
+            await asyncio.sleep(0.7)
+
+    async with asyncio.TaskGroup() as clients:
+        clients.create_task(write())
+        clients.create_task(transact())
+        await asyncio.sleep(1)
+        is_promoted = await operation(life)
+        is_over = True
+    if operation is links.promote_with_fence and not life.site.is_impaired:
+        life.claim(lambda: is_promoted, str(life.outcome))
+    return is_promoted
 
 
 for _operation in _OPERATIONS:
-    side_operation(partial(_promote_in_time, operation=_operation), f"timed_{_operation.__name__}")
+    _name = _operation.__name__
+    side_operation(partial(_promote_in_time, operation=_operation), f"timed_{_name}")
+    for _call in _CALLS:
+        _run = partial(_promote_past_write, operation=_operation, call=_call)
+        side_operation(_run, f"{_name}_past_write_at_{_call}")
+for _operation in _UNDER_LOAD:
+    _run = partial(_promote_under_load, operation=_operation)
+    side_operation(_run, f"{_operation.__name__}_under_load")
 for _failure in _FAILURES:
     for _call in _CALLS:
         side_event(partial(_fail, failure=_failure, call=_call), f"{_failure}_at_{_call}")
 
 
 def plans(_chance):
+    """One life at a time takes the disturbed step, so that the manager's calls are those of that life."""
+    names = [each.__name__ for each in _OPERATIONS]
     for failure in _FAILURES:
-        for operation in (each.__name__ for each in _OPERATIONS):
+        for name in names:
             scripts = [
-                ("linked", *[None] * 2 * number, f"timed_{operation}", operation)
-                for number in range(len(_CALLS))
+                ("linked", *[None] * 2 * n, f"timed_{name}", name) for n in range(len(_CALLS))
             ]
             rounds = [each for call in _CALLS for each in ((f"{failure}_at_{call}",), ())]
             yield Plan(layout="stateless", scripts=scripts, events=rounds, overlaps=True)
+    for name in names:
+        scripts = [
+            ("linked", *(f"{name}_past_write_at_{e}" if e == call else None for e in _CALLS), name)
+            for call in _CALLS
+        ]
+        yield Plan(layout="stateless", scripts=scripts, events=[()] * (len(_CALLS) + 1))
+    scripts = [("linked", f"{e.__name__}_under_load", e.__name__) for e in _UNDER_LOAD]
+    yield Plan(layout="stateless", scripts=scripts, events=[(), ()])

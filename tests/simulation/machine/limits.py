@@ -5,6 +5,7 @@ import errno
 import io
 import os
 from collections import defaultdict
+from functools import partial
 
 from simulation.machine.world import world
 
@@ -12,6 +13,8 @@ _BLOCKS = 1 << 24
 
 free_shares = {}
 """By host; the default is a half. At 0, writes fail."""
+refusers = {}
+"""By host, a function that gets the path of each write, and says whether the disk is full at that moment."""
 file_limits = {}
 """By host."""
 refusals = defaultdict(list)
@@ -21,7 +24,11 @@ _descriptors = defaultdict(set)
 
 def open_files(process):
     """Returns the paths of the files that a process holds open."""
-    return [os.path.realpath(f"/proc/self/fd/{each}") for each in _descriptors[process]]
+    return list(map(_path_of, _descriptors[process]))
+
+
+def _path_of(descriptor):
+    return os.path.realpath(f"/proc/self/fd/{descriptor}")
 
 
 def _is_on_disk(path):
@@ -36,9 +43,14 @@ def _check_files():
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
 
-def _check_space():
-    if free_shares.get(world.running.host) == 0:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+def _is_full(path):
+    """Whether a write to a file on the running process's disk finds no space."""
+    host = world.running.host
+    return refusers[host](path()) if host in refusers else free_shares.get(host) == 0
+
+
+def _no_space():
+    return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 def _os_open(path, *arguments, real=os.open, **options):
@@ -56,19 +68,19 @@ def _os_close(descriptor, real=os.close):
 
 def _open(path, mode="r", *arguments, real=io.open, **options):
     """On a full disk, a file is created or truncated before its first write fails."""
-    if (free_shares or file_limits) and _is_on_disk(path):
+    if (free_shares or file_limits or refusers) and _is_on_disk(path):
         _check_files()
-        if "r" not in mode and free_shares.get(world.running.host) == 0:
-            real(path, mode).close()
-            _check_space()
+        if "r" not in mode and _is_full(lambda: str(path)):
+            real(path, mode, *arguments, **options).close()
+            raise _no_space()
     return real(path, mode, *arguments, **options)
 
 
 def _limited(write):
     def limited(descriptor, data, *arguments):
-        if free_shares.get(world.running.host) == 0 and descriptor in _descriptors[world.running]:
-            if world.chance.random() < 0.7:
-                _check_space()
+        if descriptor in _descriptors[world.running] and _is_full(partial(_path_of, descriptor)):
+            if refusers or world.chance.random() < 0.7:
+                raise _no_space()
             # The file's last block has room for a part.
             is_vector = isinstance(data, list | tuple)
             data = [b"".join(data)[:70]] if is_vector else data[:70]

@@ -3,7 +3,7 @@
 import math
 import re
 import time
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
@@ -131,6 +131,8 @@ class RecordExcuses:
 class Record:
     """A record that was sent. A command has said that the trash keeps it until `promised_s`.
 
+    `companions` are all records of its transaction, once a commit has been asked for.
+
     It `is_processed` once its share group has tried to accept it. That was confirmed at `accepted_s`, by the calm clock.
     """
 
@@ -139,6 +141,7 @@ class Record:
     key: bytes = b""
     is_tombstone: bool = False
     is_transactional: bool = False
+    companions: Sequence[Record] = field(default=(), repr=False)
     written_s: float = field(default_factory=time.time)
     fate: Fate = Fate.UNKNOWN
     offset: int | None = None

@@ -88,6 +88,8 @@ def _judge_found(record: Record, partition: int, offset: int) -> Iterator[Proble
     if record.excused.deletion and record.excused.deletion.is_confirmed:
         yield Problem(ERASURE, "a deleted record is served again", (record,), patience_s=_LAG_S)
     record.fate, record.offset = Fate.STORED, offset
+    for companion in record.companions:  # A transaction is committed in all partitions or in none.
+        companion.fate = Fate.STORED
 
 
 def _judge_missing(log: Log, record: Record, survey: Survey) -> Iterator[Problem]:

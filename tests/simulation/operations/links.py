@@ -57,10 +57,14 @@ async def catch_up(life):
     """It decides nothing, and its success means that the copy has what a consumer could read at the source."""
     await _write_last_records(life)
     log, due = life.log, []
-    if was_linked := life.is_linked and log.is_live and LINKED in log.configs:
+
+    async def read_source():
         topic = await life.home.topic(life.name)
         for number in range(len(topic.partitions)):
-            due += map(token_of, (await life.home.read(topic, number)).records)
+            due.extend(map(token_of, (await life.home.read(topic, number)).records))
+
+    if was_linked := life.is_linked and log.is_live and LINKED in log.configs:
+        await failure_of(read_source(), PATIENCE_S)
     outcome = await life.command("link", "catch-up", life.name, "--wait=20s")
     if was_linked and outcome.code == 0 and "copying" in outcome.text:
         life.claim(lambda: LINKED in log.configs, str(outcome))

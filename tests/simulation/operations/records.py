@@ -75,7 +75,7 @@ async def end_transaction(life, *, commit=None):
     records = [each for each in records if each.fate is Fate.OPEN]
     commit &= bool(records)
     for record in records:
-        record.fate = Fate.UNKNOWN if commit else Fate.ABORTED
+        record.fate, record.companions = (Fate.UNKNOWN, records) if commit else (Fate.ABORTED, ())
     failure = await failure_of(producer.end(commit=commit), PATIENCE_S)
     for record in records if commit and not failure else ():
         record.fate = Fate.STORED

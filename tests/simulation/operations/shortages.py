@@ -14,7 +14,7 @@ CROWDED = {"one_disk": slice(1), "spare_disk": slice(2, 3), "all_disks": slice(3
 _SPARE_FILES = 16
 
 
-def _until_recovery(site, shortage, values):
+def until_recovery(site, shortage, values):
     """The operator ends a shortage after the round, and restarts the broker if it has taken its log directory offline."""
     cluster = site.cluster
     shortage.update({cluster.hosts[name]: value for name, value in values.items()})
@@ -30,7 +30,7 @@ def _until_recovery(site, shortage, values):
 @side_event
 async def fill_disk(site):
     """A broker and the manager can write nothing."""
-    _until_recovery(site, limits.free_shares, dict.fromkeys((victim(site), "manager"), 0))
+    until_recovery(site, limits.free_shares, dict.fromkeys((victim(site), "manager"), 0))
     await asyncio.sleep(world.chance.choice([0, 11]))
 
 
@@ -39,7 +39,7 @@ async def run_out_of_files(site):
     """The manager can open no file, and a broker hardly any."""
     name = victim(site)
     count = len(limits.open_files(site.cluster.processes.get(name))) + world.chance.randint(0, 2)
-    _until_recovery(site, limits.file_limits, {name: count, "manager": 0})
+    until_recovery(site, limits.file_limits, {name: count, "manager": 0})
     await asyncio.sleep(world.chance.choice([0, 4]))
 
 

@@ -4,6 +4,7 @@ from simulation.planted.planting import Bug
 
 _OLD_DISKS = "disks/single_replica+single_replica/roll_back_disks,-,produce,produce,roll_back_disks,-,produce"
 _LOST_LOCAL_SEGMENT = "disks/tiered+tiered+tiered+tiered/use_defaults,hours_pass,produce,hours_pass,produce,lose_segment,accept_loss,set_local_limits"
+_RESTORED_SOURCE = "stateless/linked/restore_source,-,promote_on_word"
 _CUT_OFF_BROKER = "stateless+zones/cuts/broker.to.all-storage"
 
 BUGS = (
@@ -438,5 +439,50 @@ BUGS = (
         new="if not segment.is_compacted:",
         rule=1,
         scenario=_LOST_LOCAL_SEGMENT,
+    ),
+    Bug(
+        name="rebuild-inverts-notices",
+        description="A rebuild gives a transaction the opposite outcome in the shards that had not mirrored their markers.",
+        module="aquifer_admin.recovery.journal.replay",
+        old="*identity, notice.commit",
+        new="*identity, not notice.commit",
+        rule=1,
+        scenario="stateless/in_wal_files+in_wal_files+in_wal_files/spread,begin_across_shards,crash_between_markers,lose_region",
+    ),
+    Bug(
+        name="promotion-hides-late-records",
+        description="A promotion reports success although the source took records just before the copy was sealed.",
+        module="aquifer_manager.adapters.links.promotion",
+        old="watched(self.names) if row.lag]",
+        new="watched(self.names) if row.lag < 0]",
+        rule=1,
+        scenario="stateless/linked/promote_on_word_past_write_at_SealLinkedTopics",
+    ),
+    Bug(
+        name="link-trusts-leader-epochs",
+        description="A link goes on copying from a source that was restored, and has other records at the copied offsets.",
+        module="aquifer_manager.adapters.links.partition",
+        old="if has_last and not await self._has_last_batch(source, seen, extent, configs):",
+        new="if False:",
+        rule=1,
+        scenario=_RESTORED_SOURCE,
+    ),
+    Bug(
+        name="link-overlooks-absent-source",
+        description="A link compares histories only after an election, and misses a restore that has kept the leader epoch.",
+        module="aquifer_manager.adapters.links.partition",
+        old='epoch."""\n        self._checked_epoch = None',
+        new='epoch."""',
+        rule=1,
+        scenario=_RESTORED_SOURCE,
+    ),
+    Bug(
+        name="compaction-ignores-full-disk",
+        description="Compaction replaces segments with a copy that lacks the batches for which the disk had no room.",
+        module="aquifer_broker.log.compaction.compactor",
+        old="staged.append([kept.data],",
+        new="with suppress(OSError): staged.append([kept.data],",
+        rule=1,
+        scenario="disks/compacted_on_disks+compacted_on_disks/erase_key,fill_disk_briefly_at_compaction_write_4,hours_pass",
     ),
 )
