@@ -14,12 +14,13 @@ import tempfile
 import time
 import traceback
 from collections import Counter
+from contextlib import nullcontext
 from pathlib import Path
 
 import structlog
 from aquifer_admin import cli
 
-from simulation import plans, rounds
+from simulation import branches, plans, rounds
 from simulation.kafka.site import KAFKA, KafkaSite
 from simulation.known_faults import KNOWN_FAULTS
 from simulation.machine import database, disks, limits, network, rpc, terminal
@@ -68,11 +69,14 @@ def _log_to(file, unexpected):
     world.log_file = file
 
 
+def _file_name(name, _plan, bug):
+    return re.sub(r"\W+", "-", f"{bug.name} {name}" if bug else name)[:100]
+
+
 def _play(name, plan, bug, arguments, root):
     """Plays a run in this process, which is of no use afterwards, and returns its result."""
     signal.alarm(_MAX_RUN_S)
-    title = f"{bug.name} {name}" if bug else name
-    prefix = arguments.output and arguments.output / re.sub(r"\W+", "-", title)[:100]
+    prefix = arguments.output and arguments.output / _file_name(name, plan, bug)
     _log_to(prefix and open(f"{prefix}.log", "w", buffering=1), unexpected := {})  # noqa: SIM115
     world.trace_file = prefix and arguments.trace and open(f"{prefix}.trace", "w", buffering=1)  # noqa: SIM115
     for part in (database, disks, limits, network, rpc, terminal):
@@ -112,7 +116,13 @@ def _fork(run, arguments, root, core):
     try:
         # A run and its PostgreSQL take turns, which is quicker on one core.
         os.sched_setaffinity(0, {core})
-        (root / "result.json").write_text(json.dumps(_play(*run, arguments, root)))
+        file = (
+            arguments.branches
+            and arguments.branches / f"{_file_name(*run)}.{arguments.seed}.branches"
+        )
+        with branches.measuring(file) if file else nullcontext():
+            result = _play(*run, arguments, root)
+        (root / "result.json").write_text(json.dumps(result))
     except BaseException:
         traceback.print_exc()
     finally:
@@ -173,6 +183,12 @@ def _arguments():
     parser.add_argument("--trace", action="store_true", help="also write every message there")
     parser.add_argument("--report", type=Path, help="a file for the results as JSON")
     parser.add_argument(
+        "--branches",
+        type=Path,
+        metavar="FOLDER",
+        help="record there what the runs execute of dangerous.py's code, and list what no run in it has",
+    )
+    parser.add_argument(
         "--plant",
         action="append",
         default=[],
@@ -197,8 +213,8 @@ def main():
     arguments, began_s = _arguments(), time.monotonic()
     bugs = [each for each in BUGS if {"all", each.name} & set(arguments.plant)]
     chosen, results = list(_chosen(arguments, bugs)), []
-    if arguments.output:
-        arguments.output.mkdir(parents=True, exist_ok=True)
+    for folder in filter(None, (arguments.output, arguments.branches)):
+        folder.mkdir(parents=True, exist_ok=True)
     # The files of a killed process stay open.
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with tempfile.TemporaryDirectory(dir=_MEMORY if _MEMORY.is_dir() else None) as temporary:
@@ -213,6 +229,8 @@ def main():
     report = Report(results, plans.combinations())
     if arguments.report:
         arguments.report.write_text(json.dumps({"runs": results, "possible": report.possible}))
+    if arguments.branches:
+        print(*branches.listing(branches.gaps(arguments.branches)), sep="\n")
     if bugs:
         return _print_missed(bugs, results)
     if "enumeration" in arguments.runs:
