@@ -98,11 +98,11 @@ class Places:
         asked = log.topic.topic_id, int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
         rows = self._cluster.database.observer.execute(_FINISHED, asked)
         finished = {str(KafkaUuid(each.bytes)) for [each] in rows}
-        data = {_segment_id(key): key for key in self._objects if key.endswith(".log")}
+        data = {segment_id(key): key for key in self._objects if key.endswith(".log")}
         for key in keys:
             if not key.endswith((".manifest", ".own", ".linked")):
                 continue
-            manifest, own_id = json.loads(self._objects[key][0]), _segment_id(key)
+            manifest, own_id = json.loads(self._objects[key][0]), segment_id(key)
             data_key = data.get(manifest.get("origin", {}).get("segment_id", own_id))
             if data_key and "restored_as" not in manifest:
                 is_used = own_id in finished or key.startswith(_TRASH)
@@ -133,7 +133,7 @@ class Places:
         return self._objects.get(key.removesuffix(".log") + ".manifest", (b"",))[0]
 
 
-def _segment_id(key):
+def segment_id(key):
     return key.rpartition("/")[2].partition(".")[0][-_ID_LENGTH:]
 
 

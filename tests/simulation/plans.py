@@ -11,6 +11,7 @@ from simulation.families import (
     clocks,
     compactions,
     kafka,
+    leftovers,
     limits,
     local_copies,
     promotions,
@@ -305,6 +306,7 @@ _ENUMERATION = {
     "sources": sources.plans,
     "shards": shards.plans,
     "compactions": compactions.plans,
+    "leftovers": leftovers.plans,
     "rare-events": _rare_events,
     "kafka": kafka.plans,
     "cuts": _cuts,
@@ -338,6 +340,7 @@ def combinations():
     interrupted += ["brokers drain", "brokers remove", "rebalance --apply", "metadata rebuild"]
     return [
         "a promise was read",
+        leftovers.SWEPT,
         shards.SPANS_SHARDS,
         compactions.REFUSED_COMPACTION,
         compactions.REFUSED_REWRITE,

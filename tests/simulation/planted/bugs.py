@@ -72,6 +72,15 @@ BUGS = (
         scenario="stateless/in_wal_files/day_passes",
     ),
     Bug(
+        name="sweep-deletes-live-data",
+        description="The sweep deletes the data of a live segment whose manifest is missing.",
+        module="aquifer_storage.domain.maintenance.leftover_sweeper",
+        old="return state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED",
+        new="return False",
+        rule=1,
+        scenario="leftovers-0",
+    ),
+    Bug(
         name="one-broker-decides-retention",
         description="A broker applies a default retention that the others do not share.",
         module="aquifer_broker.config.topic_config",
