@@ -60,6 +60,7 @@ class Layout:
     Attributes:
         has_zones: There are two of each service, and the nth process of each role is in the nth zone.
         has_names: Callers know the replicas of a service by one DNS name.
+        is_durable: The operator has stated that the database survives, so fewer acknowledgements wait for the bucket.
     """
 
     disks: int
@@ -67,6 +68,7 @@ class Layout:
     coordinators: int
     has_zones: bool = False
     has_names: bool = False
+    is_durable: bool = False
 
 
 LAYOUTS = {"disks": Layout(3, 0, 1), "stateless": Layout(0, 2, 3), "mixed": Layout(3, 1, 2)}
@@ -76,6 +78,9 @@ LAYOUTS |= {
     for kind in ("zones", "dns")
 }
 LAYOUTS["sharded"] = Layout(3, 0, 3)
+LAYOUTS |= {
+    f"{name}+durable": replace(LAYOUTS[name], is_durable=True) for name in ("disks", "stateless")
+}
 SOURCE = Layout(1, 0, 0)
 
 _boots = Counter()
@@ -235,7 +240,11 @@ class Cluster:
             common["grpc"]["probe_interval_s"] = 3.0
         to_metadata = {"endpoints": self.endpoints("metadata")}
         if role_of(name) == "metadata":
-            database = {"dsn": self.database.dsn, "auto_migrate": False}
+            database = {
+                "dsn": self.database.dsn,
+                "auto_migrate": False,
+                "durable": self.layout.is_durable,
+            }
             settings = MetadataSettings(
                 **common, database=database, cluster=timers, **self.options["metadata"]
             )

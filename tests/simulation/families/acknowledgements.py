@@ -1,13 +1,18 @@
 """The database is lost with every process, at the moment when an operation is acknowledged. The rebuild must undo none."""
 
+import asyncio
 from functools import partial
 
+from simulation import checks
+from simulation.model import rules
 from simulation.operations import events, records, settings, trash
 from simulation.operations.registry import side_event
 from simulation.plan import Plan, in_runs
 from simulation.users.application import Application
 
 _ROUNDS_PER_RUN = 8
+_MIRROR_S = 2
+_MARKERS_S = 30
 
 
 async def write(life):
@@ -58,6 +63,15 @@ _CASES = {
     trash.restore_segments: ("deleted_segments",),
     trash.empty_trash: ("deleted_in_wal_files", "deleted_tiered", "deleted_segments"),
 }
+_ALWAYS_SAVED = (
+    (records.delete_records, "in_wal_files"),
+    (records.delete_records, "tiered"),
+    (settings.lengthen_retention, "tiered"),
+    (trash.delete_topic, "in_wal_files"),
+    (trash.restore, "deleted_in_wal_files"),
+    (trash.empty_trash, "deleted_tiered"),
+)
+"""These must also outlast a database that was stated to be durable."""
 
 
 def _event_name(operation, state):
@@ -67,6 +81,9 @@ def _event_name(operation, state):
 async def _lose_all_after(site, *, operation, state):
     """Takes a life in that state that has had no operation. What the operation has claimed must hold after the rebuild."""
     await site.operations_done()
+    await asyncio.sleep(
+        _MIRROR_S
+    )  # With a durable database, the other lives' last writes are then mirrored too.
     life = next(e for e in site.lives if e.history[0] == state and not e.circumstances)
     life.circumstances.add(f"the database was lost after {operation.__name__}")
     life.history.append(operation.__name__)
@@ -75,6 +92,17 @@ async def _lose_all_after(site, *, operation, state):
     claims = life.claims
     await events.rebuild(site, site.cluster.empty_database)
     life.claims = claims
+    await _await_markers(life)
+
+
+async def _await_markers(life):
+    """No transaction may hang, because the operator would decide it and so hide that its outcome was lost."""
+    for _ in range(_MARKERS_S):
+        await checks.verify(life)
+        if all(each.end == each.high_watermark for each in life.log.reading):
+            return
+        await asyncio.sleep(1)
+    life.report(rules.Problem(rules.RECORDS, "an acknowledged transaction hangs"))
 
 
 for _operation, _states in _CASES.items():
@@ -85,6 +113,7 @@ for _operation, _states in _CASES.items():
 
 def plans(_chance):
     cases = [(operation, state) for operation, states in _CASES.items() for state in states]
-    for some in in_runs(cases, _ROUNDS_PER_RUN):
-        rounds = [(_event_name(*case),) for case in some]
-        yield Plan(layout="disks", scripts=[(state,) for _, state in some], events=rounds)
+    for layout, tried in (("disks", cases), ("disks+durable", _ALWAYS_SAVED)):
+        for some in in_runs(tried, _ROUNDS_PER_RUN):
+            rounds = [(_event_name(*case),) for case in some]
+            yield Plan(layout=layout, scripts=[(state,) for _, state in some], events=rounds)

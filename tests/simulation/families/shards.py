@@ -81,4 +81,4 @@ def plans(chance):
         yield _with_transactions("sharded", [(name,) for name in some])
     for moment in ("crash_before_markers", "crash_between_markers"):
         rounds = [(moment,), *((moment, each) for each in ("crash_broker", *_LOSSES))]
-        yield _with_transactions("stateless", rounds)
+        yield from (_with_transactions(each, rounds) for each in ("stateless", "stateless+durable"))

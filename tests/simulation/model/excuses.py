@@ -410,7 +410,7 @@ def last_changes_lost(
 ) -> None:
     """Excuses acknowledged changes too, because the bucket of a rebuild lacked them.
 
-    That is so for a replica of the bucket that lags, and beside Apache Kafka, which waits for no manifest.
+    That is so for a replica of the bucket that lags, for a database that was wrongly stated to be durable, and beside Apache Kafka, which waits for no manifest.
     """
     recent_s = lost_s - _BUCKET_LAG_S
     for group in groups:

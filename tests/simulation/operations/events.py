@@ -155,13 +155,18 @@ async def lose_database(site):
     """Half the time every process crashes with it."""
     cluster = site.cluster
     cluster.kill(*(cluster.names if world.chance.random() < 0.5 else ["metadata"]))
-    await rebuild(site, cluster.empty_database)
+    await rebuild(site, cluster.empty_database, is_bucket_behind=cluster.layout.is_durable)
 
 
 @event
 async def roll_back_database(site):
     """The database returns to the backup from before the first round, under the running cluster."""
-    await rebuild(site, lambda: site.cluster.database.restore(site.backup), then=_await_alarm)
+    await rebuild(
+        site,
+        lambda: site.cluster.database.restore(site.backup),
+        then=_await_alarm,
+        is_bucket_behind=site.cluster.layout.is_durable,
+    )
 
 
 async def _await_alarm(site):

@@ -51,7 +51,7 @@ def test_a_rebuild_excuses_only_the_redelivery_of_what_was_just_accepted(log):
     excuses.acceptance_confirmed([old, new])
     old.accepted_s -= 60
     assert symptoms(readers.judge_delivery(log, 0, ALL)) == [readers.REDELIVERED] * 2
-    excuses.database_lost([log], [], time.time(), Manifest(), survey_of(Medium.WAL))
+    excuses.database_lost([log], time.time(), Manifest(), survey_of(Medium.WAL))
     assert [each.records for each in readers.judge_delivery(log, 0, ALL)] == [(old,)]
     excuses.acceptance_confirmed([new])
     assert symptoms(readers.judge_delivery(log, 0, [B])) == [readers.REDELIVERED]

@@ -109,7 +109,7 @@ def test_a_failed_write_does_not_excuse_the_latest_value_of_its_key(failed):
 def test_a_lost_region_does_not_excuse_a_record_whose_wal_file_survived(had, lost, symptom):
     log = log_with([(1, B)])
     left = destroy(log, had, lost, is_rebuilt=True)
-    excuses.database_lost([log], [], time.time(), Manifest(), survey_of(left))
+    excuses.last_changes_lost([log], [], time.time(), Manifest(), survey_of(left))
     assert symptoms(log, left) == [symptom]
 
 
@@ -172,9 +172,9 @@ def test_an_audit_does_not_see_what_was_destroyed_since_the_last_reading(wait):
 
 
 @pytest.mark.parametrize(("age_s", "found"), [(0, []), (60, ["a record has moved"])])
-def test_a_rebuild_may_move_only_the_last_records(age_s, found):
+def test_a_lagging_bucket_may_move_only_the_last_records(age_s, found):
     log = log_with([(0, A), (2, B)])
-    excuses.database_lost([log], [], log.records[1].written_s + age_s, Manifest(), survey_of())
+    excuses.last_changes_lost([log], [], log.records[1].written_s + age_s, Manifest(), survey_of())
     assert symptoms(log) == found
 
 
@@ -276,16 +276,34 @@ def with_topic(log):
     ("age_s", "manifest", "may_return"),
     [(0, Manifest(), True), (0, Manifest(deleted={"id"}), False), (60, Manifest(), False)],
 )
-def test_a_rebuild_may_undo_only_a_deletion_that_the_manifest_lacks(
+def test_a_lagging_bucket_may_undo_only_a_deletion_that_the_manifest_lacks(
     wait, age_s, manifest, may_return
 ):
     log = with_topic(log_with([(0, A), (1, B)]))
     excuses.topic_deletion_confirmed(log)
     wait(age_s)
-    excuses.database_lost([log], [], time.time(), manifest, survey_of([DISK]))
+    excuses.last_changes_lost([log], [], time.time(), manifest, survey_of([DISK]))
     assert bool(symptoms(log)) is not may_return
     excuses.ask_to_restore(log)
     assert not symptoms(log)
+
+
+def test_a_lost_database_excuses_no_offset_and_no_deletion_that_was_acknowledged():
+    moved, deleted = log_with([(0, A), (2, B)]), with_topic(log_with([(0, A), (1, B)]))
+    excuses.topic_deletion_confirmed(deleted)
+    for log in (moved, deleted):
+        excuses.database_lost([log], time.time(), Manifest(), survey_of([DISK]))
+    assert symptoms(moved) == ["a record has moved"]
+    assert symptoms(deleted) == ["a deleted topic has returned unasked"]
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_a_lost_database_excuses_a_new_topic_only_if_its_command_has_failed(has_failed):
+    log = with_topic(log_with([]))
+    excuses.command_failed([log] if has_failed else [])
+    excuses.database_lost([log], time.time(), Manifest(), survey_of())
+    log.is_live = False
+    assert symptoms(log) == ([] if has_failed else ["the topic has vanished"])
 
 
 @pytest.mark.parametrize(
@@ -299,7 +317,7 @@ def test_a_rebuild_may_undo_only_a_deletion_that_the_manifest_lacks(
 )
 def test_a_new_topic_is_owed_if_anything_is_left_of_it(manifest, copies, must_exist, is_in_trash):
     log = with_topic(log_with([]))
-    excuses.database_lost([log], [], time.time(), manifest, survey_of(copies))
+    excuses.last_changes_lost([log], [], time.time(), manifest, survey_of(copies))
     log.is_live, log.seen_s = False, time.time()
     assert (bool(symptoms(log)), excuses.is_in_trash(log)) == (must_exist, is_in_trash)
 
