@@ -23,6 +23,7 @@ class Positions:
         self.cluster = cluster
         self.commits = []
         self.connections = 1
+        self.server_run = "first"
         self.reads = 0
         self.outdated = self.is_refused = self.covers_cluster = self.loses_answer = False
 
@@ -103,6 +104,19 @@ async def refusal(call, reason=ErrorReason.DATABASE_OUTDATED):
         await call
     assert raised.value.reason is reason
     return raised.value.message
+
+
+async def test_a_change_is_not_acknowledged_if_its_position_went_to_another_server(store, detector):
+    """The new primary has every earlier position, and may lack only the change itself."""
+    await detector.cover_change()
+
+    async def advance_after_failover(*arguments, advance=store.advance):
+        store.server_run = "second"
+        return await advance(*arguments)
+
+    store.advance = advance_after_failover
+    await refusal(detector.cover_change(), ErrorReason.DATABASE_UNAVAILABLE)
+    await detector.cover_change()
 
 
 async def test_only_an_unknown_position_or_a_new_connection_costs_a_query(store, detector):

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import replace
 
-from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Stored, Transaction
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_metadata.adapters.postgres.coordination.transaction_log import SqlTransactionLog
@@ -22,16 +22,18 @@ async def test_updates_share_a_commit_and_have_their_own_outcomes(metadata_datab
 
     a, b, c = [await log.get(key) for key in keys]
     rivals = [replace(b, timeout_ms=timeout_ms) for timeout_ms in (2, 3)]
-    stale, version, *outcomes = await put(replace(c, version=1), a, *rivals)
+    stale, (version, _), *outcomes = await put(replace(c, version=1), a, *rivals)
     assert (type(stale), await log.get("c")) == (ConcurrentUpdateError, c)
     assert await log.get(keys[0]) == replace(a, version=version)
-    assert {type(each) for each in outcomes} == {int, ConcurrentUpdateError}
-    assert (await log.get(keys[1])).timeout_ms == rivals[outcomes.index(b.version + 1)].timeout_ms
+    assert {type(each) for each in outcomes} == {Stored, ConcurrentUpdateError}
+    assert (await log.get(keys[1])).timeout_ms == rivals[
+        outcomes.index(Stored(b.version + 1))
+    ].timeout_ms
     commits = text("SELECT count(DISTINCT xmin::text) FROM transaction_log")
     assert await metadata_database.read(lambda connection: connection.scalar(commits)) == 2
 
     unstorable = replace(a, partitions=frozenset({TopicIdPartition(KafkaUuid.random(), "\0", 0)}))
-    assert [type(each) for each in await put(unstorable, c)] == [InvalidRequestError, int]
+    assert [type(each) for each in await put(unstorable, c)] == [InvalidRequestError, Stored]
 
 
 async def test_contended_writes_leave_connections_for_other_requests(metadata_database):

@@ -78,6 +78,10 @@ class PositionStore(Protocol):
     def connections(self) -> int | None:
         """Changes whenever statements may reach another server, or a restarted one; None if that cannot be seen."""
 
+    @property
+    def server_run(self) -> str | None:
+        """Changes once a connection has reached another server, or a restarted one."""
+
     async def history(self, writers: Collection[str]) -> History:
         """Reads the positions, once they and everything before them are durable."""
 
@@ -157,7 +161,11 @@ class RollbackDetector:
 
     async def cover_change(self) -> None:
         """Returns once `position` covers everything committed so far."""
+        server_run = self._store.server_run
         await self._advances.answer(None)
+        # A successor can have every earlier position, and still lack the change.
+        if self._store.server_run != server_run:
+            raise _replaced()
 
     async def try_covered_change(self, advance: Advance) -> bool:
         """Commits a change together with its position, which saves a commit. Returns False if it has changed nothing.
@@ -229,10 +237,7 @@ class RollbackDetector:
     async def _advance(self, asked: Sequence[None]) -> list[None]:
         if not await self._commit(self._store.advance):
             await self.verify()
-            raise RemoteStorageUnavailableError(
-                "the database was replaced during the request",
-                reason=ErrorReason.DATABASE_UNAVAILABLE,
-            )
+            raise _replaced()
         return list(asked)
 
     async def _commit(self, advance: Advance) -> bool:
@@ -249,6 +254,12 @@ class RollbackDetector:
     def _learn(self, position: DatabasePosition | None) -> None:
         if position is not None and (self.position is None or position > self.position):
             self.position = position
+
+
+def _replaced() -> RemoteStorageUnavailableError:
+    return RemoteStorageUnavailableError(
+        "the database was replaced during the request", reason=ErrorReason.DATABASE_UNAVAILABLE
+    )
 
 
 def _refusal(message: str, *, is_used: bool = False) -> RemoteStorageUnavailableError:

@@ -221,6 +221,11 @@ class Database(AbstractAsyncContextManager["Database"]):
         return self._seen.connections_opened
 
     @property
+    def server_run(self) -> str | None:
+        """Identifies the run of the server that the newest connection has reached."""
+        return self._seen.server_run
+
+    @property
     def is_pooled(self) -> bool:
         """Whether a transaction pooler was seen, behind which the server may change at any time."""
         return self._seen.is_pooled

@@ -102,6 +102,10 @@ class SqlPositionStore:
     def connections(self) -> int | None:
         return None if self._database.is_pooled else self._database.connections_opened
 
+    @property
+    def server_run(self) -> str | None:
+        return self._database.server_run
+
     async def history(self, writers: Collection[str]) -> History:
         async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
             connections = self.connections
