@@ -169,4 +169,4 @@ async def test_one_of_many_creations_of_a_transactional_id_succeeds(metadata_dat
     log = SqlTransactionLog(metadata_database)
     outcomes = await asyncio.gather(*(log.put(STATE) for _ in range(6)), return_exceptions=True)
     assert sum(isinstance(outcome, ConcurrentUpdateError) for outcome in outcomes) == 5
-    assert (await log.get("sink")).version in outcomes
+    assert ((await log.get("sink")).version, False) in outcomes
