@@ -36,6 +36,7 @@ The plots show medians, and their lines show the spread.
 
 Java clients with default settings write keyed 1 KB records to 30 partitions on three brokers, and one consumer reads them. Apache Kafka 4.4 and classic topics have three replicas
 and `min.insync.replicas=2`. The brokers with the distant store are in three zones, and those with MinIO have [free requests](../use/diskless.md#a-store-with-free-requests).
+The figures of coordinated topics show a [protected database](../operate/recovery.md#what-an-acknowledgement-survives). With any other, an acknowledgement also waits for one PUT to the journal's mirror.
 In the steady load, four producers offer 2 MB/s together, and the plot adds lighter ones. In the unpaced one, a single producer sends as much as is accepted.
 
 ![Time to an acknowledgement against load](performance-writing.svg)

@@ -21,8 +21,10 @@ async def write(life):
 
 
 async def process_exactly_once(life):
+    """Commits twice, because a group's first position is saved for a reason of its own."""
     life.application = Application(life.site.client, life.name)
-    return not await life.application.poll(records.PATIENCE_S)
+    failures = [await life.application.poll(records.PATIENCE_S, max_records=1) for _ in range(2)]
+    return not any(failures)
 
 
 async def commit_transaction(life):
@@ -81,9 +83,8 @@ def _event_name(operation, state):
 async def _lose_all_after(site, *, operation, state):
     """Takes a life in that state that has had no operation. What the operation has claimed must hold after the rebuild."""
     await site.operations_done()
-    await asyncio.sleep(
-        _MIRROR_S
-    )  # With a durable database, the other lives' last writes are then mirrored too.
+    # With a durable database, the other lives' last writes are then mirrored too.
+    await asyncio.sleep(_MIRROR_S)
     life = next(e for e in site.lives if e.history[0] == state and not e.circumstances)
     life.circumstances.add(f"the database was lost after {operation.__name__}")
     life.history.append(operation.__name__)
@@ -93,6 +94,8 @@ async def _lose_all_after(site, *, operation, state):
     await events.rebuild(site, site.cluster.empty_database)
     life.claims = claims
     await _await_markers(life)
+    if life.application:  # It repeats its results if its offsets were lost.
+        assert not await life.application.poll(records.PATIENCE_S)
 
 
 async def _await_markers(life):

@@ -298,7 +298,7 @@ def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
     services = "managers, the coordinators" if restore.options.restores_journal else "managers"
     brokers = "all of these brokers" if restore.result.brokers else "the brokers"
     trash = " A topic that was restored from the trash after the manifest is there again; repeat `aquifer trash restore TOPIC`."
-    return f"Start the {services} and {brokers}. Groups resume at the restored offsets, so even exactly-once applications repeat later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`; the bucket has no SCRAM users, so create any missing ones again.{trash if restore.result.trashed_topics else ''}"
+    return f"Start the {services} and {brokers}. Groups resume at the manifest's offsets, and repeat any later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`; the bucket has no SCRAM users, so create any missing ones again.{trash if restore.result.trashed_topics else ''}"
 
 
 def _cluster_row(restore: ClusterRestore) -> Document:
