@@ -25,6 +25,8 @@ UNREACHED = {
         *.compaction.swap:recover_kafka_swaps *.compaction.swap:_files_by_offset *.compaction.swap:_verified_end""",
     "They compare a copy with a source that has removed tombstones, and no simulated source is compacted.": """
         *.links.partition:PartitionCopy._compare""",
+    "A deleted topic is forgotten after 90 days, and no run lets so much time pass.": """
+        *.trash.forgetting:TopicForgetting._forget*""",
     "The bucket is not encrypted, because the rules search it for the bytes of records.": """
         *.trash.data_keys:*""",
     "They serve `aquifer wal --release`, which scope.py leaves out.": """
