@@ -19,7 +19,11 @@ _CALLS = (
     "PutManifest",
     "OpenLinkedTopics",
 )
-_FAILURES = ("crash_manager", "lose_database", "cut_source_power")
+_FAILURES = {
+    "crash_manager": _CALLS,
+    "lose_database": _CALLS,
+    "cut_source_power": ("SealLinkedTopics",),  # It can block the links of all later lives.
+}
 _OPERATIONS = (links.promote_on_word, links.promote_with_fence)
 _UNDER_LOAD = (*_OPERATIONS, links.promote_by_force)
 
@@ -102,20 +106,20 @@ for _operation in _OPERATIONS:
 for _operation in _UNDER_LOAD:
     _run = partial(_promote_under_load, operation=_operation)
     side_operation(_run, f"{_operation.__name__}_under_load")
-for _failure in _FAILURES:
-    for _call in _CALLS:
+for _failure, _calls in _FAILURES.items():
+    for _call in _calls:
         side_event(partial(_fail, failure=_failure, call=_call), f"{_failure}_at_{_call}")
 
 
 def plans(_chance):
     """One life at a time takes the disturbed step, so that the manager's calls are those of that life."""
     names = [each.__name__ for each in _OPERATIONS]
-    for failure in _FAILURES:
+    for failure, calls in _FAILURES.items():
         for name in names:
             scripts = [
-                ("linked", *[None] * 2 * n, f"timed_{name}", name) for n in range(len(_CALLS))
+                ("linked", *[None] * 2 * n, f"timed_{name}", name) for n in range(len(calls))
             ]
-            rounds = [each for call in _CALLS for each in ((f"{failure}_at_{call}",), ())]
+            rounds = [each for call in calls for each in ((f"{failure}_at_{call}",), ())]
             yield Plan(layout="stateless", scripts=scripts, events=rounds, overlaps=True)
     for name in names:
         scripts = [
