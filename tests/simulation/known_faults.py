@@ -15,10 +15,4 @@ class KnownFault(NamedTuple):
         return violation.symptom in self.symptoms and is_alike
 
 
-KNOWN_FAULTS = (
-    KnownFault(
-        "After a power cut at a link's source, `aquifer link catch-up` succeeds although the copy lacks records that a consumer has read there.",
-        ("it reports success wrongly",),
-        ({"cut_source_power", "catch_up"},),
-    ),
-)
+KNOWN_FAULTS = ()

@@ -522,6 +522,15 @@ BUGS = (
         scenario=_RESTORED_SOURCE,
     ),
     Bug(
+        name="catch-up-trusts-offsets",
+        description="A catch-up succeeds once the copy has enough offsets, although the source has other records at them.",
+        module="aquifer_manager.adapters.links.promotion",
+        old="elif not all(one.is_confirmed for one in copy.partitions):",
+        new="elif False:",
+        rule=3,
+        scenario="sources-4",
+    ),
+    Bug(
         name="compaction-ignores-full-disk",
         description="Compaction replaces segments with a copy that lacks the batches for which the disk had no room.",
         module="aquifer_broker.log.compaction.compactor",

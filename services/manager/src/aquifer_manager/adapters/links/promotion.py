@@ -138,6 +138,8 @@ class Promotion:
                 yield item.about(copy.name)
             elif count:
                 yield passing(f"{count:,} offsets have not arrived").about(copy.name)
+            elif not all(one.is_confirmed for one in copy.partitions):
+                yield passing("its last records are compared with the source's").about(copy.name)
 
     async def _late_writes(self, source: Source | None, chosen: Sequence[TopicCopy]) -> list[Item]:
         """The item for records beyond the ends of the first look. Markers do not count, because a fence lets transactions end."""
