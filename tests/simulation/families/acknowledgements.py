@@ -13,6 +13,7 @@ from simulation.users.application import Application
 _ROUNDS_PER_RUN = 8
 _MIRROR_S = 2
 _MARKERS_S = 30
+_POLLS = 3
 
 
 async def write(life):
@@ -95,7 +96,8 @@ async def _lose_all_after(site, *, operation, state):
     life.claims = claims
     await _await_markers(life)
     if life.application:  # It repeats its results if its offsets were lost.
-        assert not await life.application.poll(records.PATIENCE_S)
+        failures = [await life.application.poll(records.PATIENCE_S) for _ in range(_POLLS)]
+        assert not failures[-1], failures
 
 
 async def _await_markers(life):

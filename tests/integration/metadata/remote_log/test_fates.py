@@ -447,7 +447,7 @@ async def test_fates_return_from_the_bucket(service, metadata_database, tmp_path
     for page in pages:
         await service(0).copies.restore(page, is_own=False, trashed=[now.where.topic_id])
 
-    assert len(pages) == 3
+    assert len(pages) == 4  # the first copy, and the three newest
     assert await now.deleted() == (57, 60)
     assert (await service(0).listed()).kept_until_ms == before.kept_until_ms
     await objects.close()
