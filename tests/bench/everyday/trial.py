@@ -53,6 +53,8 @@ COORDINATED_LOADS = ("rolling_1000p", "paced_10000p")
 """The other sides do not run them."""
 
 _BROKERS = 3
+_PROTECTED = {"AQUIFER_METADATA_DATABASE__DURABLE": "true"}
+"""A cluster in production has a standby, so its acknowledgements do not wait for the mirror."""
 _TOPIC = "everyday"
 _MEASURED_S = 10
 _WARM_UP_S = 20
@@ -158,6 +160,7 @@ async def _cluster(installation, side, load):
                 brokers=_BROKERS,
                 broker=broker,
                 backends=backends,
+                metadata=_PROTECTED,
             )
             running = cluster = (ZonedStack if side in _DISKLESS else Stack)(settings)
             supervisor = cluster.supervisor
