@@ -17,6 +17,7 @@ MOST_IMPORTANT = {
     "AQUIFER_STORAGE_KEY_PREFIX": "Keeps the cluster's objects apart from others in the bucket. Choose it before the first start.",
     "AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE": "Turns on [encryption at rest](../secure/encryption.md).",
     "authorizer.class.name": "Until it is set, every Kafka client may do everything.",
+    "AQUIFER_METADATA_DATABASE__DURABLE": "Set it for a [managed database](../install/postgresql.md#providers) that loses no commit, so that writes do not wait for a second PUT.",
     "diskless.wal.puts.per.second": "Trades the latency of diskless writes against the cost of PUTs.",
     "AQUIFER_STORAGE_READING__CHUNK_CACHE_BYTES": "Allow 32 MiB for each partition that is read from the bucket at the same time.",
     "remote.log.manager.copy.max.bytes.per.second": "Keeps a backlog of copies from taking a broker's whole network.",

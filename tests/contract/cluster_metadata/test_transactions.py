@@ -49,7 +49,10 @@ async def test_a_write_needs_the_current_version_and_keeps_every_field(metadata)
     assert await log.get(ID) is None
     with pytest.raises(ConcurrentUpdateError):
         await log.put(replace(ONGOING, version=1))
-    first, _ = await log.put(ONGOING)
+    first, is_exposed = await log.put(ONGOING)
+    # Without a bucket there is no rebuild, and so no manifest to wait for.
+    assert not is_exposed
+    await metadata.await_manifest()
     assert await log.get(ID) == replace(ONGOING, version=first)
     full = replace(
         ONGOING,

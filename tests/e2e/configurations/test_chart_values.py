@@ -37,7 +37,12 @@ RELEASES = {
             "pullPolicy": "Always",
             "pullSecrets": [{"name": "registry"}],
         },
-        "database": {"existingSecret": "postgres", "secretKey": "uri"},
+        "database": {
+            "existingSecret": "postgres",
+            "secretKey": "uri",
+            "passwordSecret": "rotating",
+            "durable": True,
+        },
         "s3": {
             "endpoint": _S3,
             "bucket": "kafka",

@@ -36,15 +36,21 @@ RARE = {"sql": 90, "commit": 30, "rpc": 35, "put": 5}
 """The work of all tasks with long intervals together."""
 
 
+@pytest.fixture(scope="module", params=[0, pytest.param(1, marks=pytest.mark.wide)])
+def mirror_puts(request):
+    """The PUTs to the mirror that a write waits for: none with a protected database, and one with any other."""
+    return request.param
+
+
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def cluster(tmp_path_factory, postgres_dsn, metadata_template):
+async def cluster(tmp_path_factory, postgres_dsn, metadata_template, mirror_puts):
     root = tmp_path_factory.mktemp("cluster")
     with (
         new_database(postgres_dsn, metadata_template) as dsn,
         pytest.MonkeyPatch.context() as patch,
     ):
         async with running_coordinated_cluster(
-            root, dsn, patch, brokers=(), has_usual_pace=True
+            root, dsn, patch, brokers=(), has_usual_pace=True, durable=not mirror_puts
         ) as running:
             await running.start(1, **{"diskless.wal.puts.per.second": "1000"})
             yield running
@@ -117,7 +123,7 @@ async def test_an_idle_second(cluster, work):
     assert total(work, "rpc")
 
 
-async def test_a_write_that_nobody_reads(cluster, work):
+async def test_a_write_that_nobody_reads(cluster, work, mirror_puts):
     async with new_topic(cluster, "waiting") as topic:
 
         async def write_all():
@@ -126,11 +132,11 @@ async def test_a_write_that_nobody_reads(cluster, work):
 
         seconds = await measured(work, write_all)
     assert work["rpc", "PutWalFile"] >= WRITES
-    check(work, seconds, WRITES, sql=1, commit=1, rpc=3, put=1)
+    check(work, seconds, WRITES, sql=1, commit=1, rpc=3 + mirror_puts, put=1 + mirror_puts)
     assert total(work, "commit") >= WRITES
 
 
-async def test_a_write_that_a_consumer_waits_for(cluster, work, monkeypatch):
+async def test_a_write_that_a_consumer_waits_for(cluster, work, monkeypatch, mirror_puts):
     """It adds one exchange on the stream of updates, and no read from storage."""
     exchange = Method.exchange
 
@@ -149,7 +155,7 @@ async def test_a_write_that_a_consumer_waits_for(cluster, work, monkeypatch):
 
         seconds = await measured(work, write_and_read)
     assert (work["rpc", "ReadWalFile"], work["rpc", "exchange"] > WRITES / 2) == (0, True)
-    check(work, seconds, WRITES, sql=1, commit=1, rpc=4, put=1)
+    check(work, seconds, WRITES, sql=1, commit=1, rpc=4 + mirror_puts, put=1 + mirror_puts)
 
 
 async def test_a_fetch_gets_all_that_was_written_while_nobody_read(cluster):

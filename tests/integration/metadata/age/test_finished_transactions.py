@@ -22,7 +22,7 @@ async def test_timeouts_expiry_and_the_manifest_skip_finished_ids(metadata_dsn):
             for _ in range(12):  # the later runs may use generic plans
                 assert [len(page) async for page in log.scan(unfinished_only=True)] == [3]
                 await log.expire(10)
-                assert not await database.read(decisions.prepared_transactions)
+                assert await database.read(decisions.prepared_transactions) == ([], [])
                 assert not await database.read(decisions.has_unmarked_offsets)
                 assert not await database.read(decisions.recovered_decisions)
 

@@ -11,6 +11,7 @@ from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.pacing import Pace
 from aquifer_broker.replication.partition import Partition
 from aquifer_core.formats.batches.record_batch import iter_batches
+from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.logs import client_batch
 from fixtures.broker.tiered_broker import TieredBroker, fill, partition_of, tiered_topic
 from fixtures.polling import eventually
@@ -22,6 +23,7 @@ WAIT_S: Final = 120.0
 async def delete_records(tiered: TieredBroker, offset: int) -> None:
     services = SimpleNamespace(
         view=tiered.view,
+        metadata=InMemoryClusterMetadata(),
         partitions=tiered.partitions,
         logs=tiered.logs,
         remote=tiered.tiering.remote_log,
