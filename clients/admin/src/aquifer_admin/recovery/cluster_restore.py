@@ -142,7 +142,7 @@ RecoveryState = recovery_pb2.DescribeRecoveryResponse
 async def await_newer_manifest(session: Session, state: RecoveryState) -> bool:
     """Whether the store gets a manifest that was exported after `state` within a few seconds."""
     with suppress(AquiferError):
-        for _ in range(20):
+        for attempt in range(20):
             listing = await session.storage.list_manifests(with_owners=True)
             if listing.read_only:
                 break
@@ -152,7 +152,8 @@ async def await_newer_manifest(session: Session, state: RecoveryState) -> bool:
                 for manifest in listing.manifests
             ):
                 return True
-            await asyncio.sleep(0.25)
+            # The change may already be in the manifest of `state`, after which an idle cluster writes none.
+            await (asyncio.sleep(0.25) if attempt else session.metadata.await_manifest())
     return False
 
 

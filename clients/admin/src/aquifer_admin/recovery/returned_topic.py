@@ -11,7 +11,7 @@ async def audit_returned_topic(session: Session, topic: str, state: RecoveryStat
     """Reports what the topic has lost, and warns if the cluster manifest may not include it yet.
 
     Args:
-        state: Read just after the topic was created. An idle cluster writes no further manifest, so a later one would wait in vain.
+        state: Read just after the topic was created.
     """
     audit = await read_audit(session, topic)
     findings = list(audit.findings)
