@@ -19,8 +19,15 @@ REBUILD = "aquifer metadata rebuild --apply"
 
 
 @pytest.fixture
-async def cluster(tmp_path, metadata_dsn):
-    async with ClusterWithCoordinator(tmp_path, metadata_dsn, undelete_grace_s=3600) as made:
+def durable():
+    return False
+
+
+@pytest.fixture
+async def cluster(tmp_path, metadata_dsn, durable):
+    async with ClusterWithCoordinator(
+        tmp_path, metadata_dsn, undelete_grace_s=3600, durable=durable
+    ) as made:
         await made.start(1)
         await made.json(f"aquifer topics create coordinated {COORDINATED}")
         await made.json("aquifer topics create classic")
@@ -108,6 +115,7 @@ async def test_an_old_decision_ends_no_later_transaction_and_the_operator_decide
     await cluster.json(f"aquifer transactions abort {running.producer_id}", exit_code=1)
 
 
+@pytest.mark.parametrize("durable", [True])
 async def test_no_manifest_has_the_offsets_of_a_commit_whose_marker_is_not_mirrored(
     cluster, monkeypatch
 ):

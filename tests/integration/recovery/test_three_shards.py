@@ -26,7 +26,9 @@ TOPICS = "abc"
 async def test_shards_work_separately_and_are_rebuilt_together(tmp_path, metadata_dsn, monkeypatch):
     """DL-60, DL-66"""
     monkeypatch.setattr(phases, "limit_ms", lambda _: 600_000)
-    async with ClusterWithCoordinator(tmp_path, metadata_dsn, undelete_grace_s=3600) as cluster:
+    async with ClusterWithCoordinator(
+        tmp_path, metadata_dsn, undelete_grace_s=3600, durable=True
+    ) as cluster:
         for name in COORDINATORS:
             await cluster.start_coordinator(name)
         await cluster.start(1)

@@ -16,6 +16,7 @@ from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import InvalidRequestError, PreconditionError, UnavailableError
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
 from aquifer_metadata.domain.conversion import phases
+from aquifer_metadata.domain.recovery.awaited import AwaitedManifests
 from confluent_kafka import Producer
 from fixtures.clients.kafka_clients import in_thread
 from fixtures.polling import eventually
@@ -51,13 +52,14 @@ async def trash(cluster, *topics):
 
 @asynccontextmanager
 async def then_rebuilt(cluster, backup=None, brokers=(1,)):
-    """No manifest is written in the body. Then the database is lost or rolled back, and rebuilt twice."""
+    """No manifest is written in the body, as before the cluster level that waits for one. Then the database is lost or rolled back, and rebuilt twice."""
 
     async def do_nothing(*_, **__):
         return
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ManifestWriter, "_write", do_nothing)
+        patch.setattr(AwaitedManifests, "wait", do_nothing)
         yield
         await cluster.stop_all()
     await (cluster.restore_backup(backup) if backup else cluster.lose_database())
@@ -249,11 +251,12 @@ async def test_a_restore_with_slow_leaders_sees_that_the_manifest_has_its_topic(
 
 
 async def test_a_topic_that_is_deleted_before_the_first_manifest_survives_a_rebuild(cluster):
-    async def do_nothing(*_):
+    async def do_nothing(*_, **__):
         return
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ManifestWriter, "write_if_due", do_nothing)
+        patch.setattr(AwaitedManifests, "wait", do_nothing)
         await cluster.stop_all()
         await cluster.start(1)
         await cluster.create("tiered")
