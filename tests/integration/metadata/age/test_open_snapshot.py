@@ -138,7 +138,7 @@ async def check_rounds_with_positions(database, dsn):
         await other.execute("SELECT FROM journal_shard FOR UPDATE")
         waiting = asyncio.create_task(shares_a_commit(lease, added))
         await eventually(lambda: database.scalar(WAITS_FOR_LOCK))
-        await detector.cover_change()  # A locked shard holds up no other change.
+        await detector.cover_change(detector.mark)  # A locked shard holds up no other change.
         await other.rollback()
         assert not await waiting
 
@@ -159,7 +159,7 @@ async def check_rounds_with_positions(database, dsn):
 
     lease, added = await next_round(journal)
     lost = text("DELETE FROM service_position WHERE writer = :writer")
-    await detector.cover_change()
+    await detector.cover_change(detector.mark)
     await database.execute(lost, {"writer": detector.position.writer})
     with pytest.raises(UnavailableError, match="out of date"):
         await journal.append(lease, added.previous, added)

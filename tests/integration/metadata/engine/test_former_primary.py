@@ -5,7 +5,12 @@ from contextlib import AsyncExitStack, ExitStack
 
 import pytest
 from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
+from aquifer_core.runtime.clock import SystemClock
+from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
+from aquifer_metadata.adapters.postgres.schema import migrate
+from aquifer_metadata.domain.rollback import RollbackDetector
 from fixtures.metadata.pgbouncer import pgbouncer
 from fixtures.metadata.standbys import port_of, set_system, sql
 from fixtures.network import TcpProxy
@@ -120,6 +125,39 @@ async def test_a_pooler_that_has_announced_a_standby_is_used_after_the_promotion
                 await database.scalar(READ)
             await sql(lagging, "SELECT pg_promote()", "UPDATE committed SET value = 3")
             assert await database.scalar(READ) == 3
+
+
+@pytest.mark.parametrize(
+    ("is_pooled", "is_noticed_first"), [(False, True), (True, True), (True, False)]
+)
+async def test_a_change_is_not_acknowledged_if_its_position_goes_to_another_server(
+    name, replicated, tmp_path, is_pooled, is_noticed_first
+):
+    """The new primary has every earlier position, and lacks only the change itself."""
+    await migrate(DatabaseOptions(dsn=replicated.primary.dsn))
+    dsn = make_conninfo(replicated.primary.dsn, port=name.port)
+    async with AsyncExitStack() as stack:
+        if is_pooled:
+            pooler = pgbouncer(dsn, tmp_path / "pooler")
+            dsn = (await asyncio.to_thread(stack.enter_context, pooler))(dsn)
+        database = await stack.enter_async_context(database_at(dsn))
+        await initialize_cluster(database)
+        detector = RollbackDetector(SqlPositionStore(database.reserved), SystemClock())
+        await detector.cover_change(detector.mark)
+        successor = await replicated.standby("successor")
+        await sql(successor.dsn, "SELECT pg_promote()")
+
+        before_change = detector.mark
+        await database.execute(text("CREATE TABLE lost ()"))
+        await name.turn_to(port_of(successor.dsn))
+        await eventually(lambda: sql(dsn, "SELECT 1 WHERE to_regclass('lost') IS NULL"))
+        after_change = detector.mark
+        if is_noticed_first:
+            await database.ping()
+
+        with pytest.raises(RemoteStorageUnavailableError, match="replaced during the request"):
+            await detector.cover_change(before_change)
+        await detector.cover_change(after_change)
 
 
 def test_a_dsn_that_asks_for_a_standby_is_refused():

@@ -381,6 +381,21 @@ async def test_an_untiered_deletion_is_final_although_it_is_declared_after_tieri
 
 
 @pytest.mark.wide
+async def test_a_late_declaration_of_a_deletion_that_failed_takes_no_later_grace_period(service):
+    now = service(DAY)
+    await now.tier(0, 99)
+    await now.delete(30)
+
+    await now.declare(60, is_untiered=True)
+
+    assert await now.deleted() == (0, 30)
+    await now.declare(50)
+    await now.delete(50)
+    assert await now.deleted() == (0, 50)
+    assert not (await now.listed()).final
+
+
+@pytest.mark.wide
 async def test_a_late_untiered_declaration_spares_the_earlier_segments_in_the_trash(service, age):
     now = service(DAY)
     await brought_to(now.log, builders.remote_segment(now.where, 0, 49), GONE)

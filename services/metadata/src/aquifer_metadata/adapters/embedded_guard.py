@@ -19,6 +19,7 @@ class EmbeddedGuard:
     async def __call__[T](self, run: Callable[[], Awaitable[T]], *, is_change: bool) -> T:
         detector, witness = self._detector, self._witness
         await detector.admit(witness.position if witness else None, "this process")
+        mark = detector.mark
         try:
             result = await run()
         except AquiferError as error:
@@ -26,7 +27,7 @@ class EmbeddedGuard:
             if not isinstance(error, UnavailableError):
                 await detector.cover_read()
             raise
-        await (detector.cover_change() if is_change else detector.cover_read())
+        await (detector.cover_change(mark) if is_change else detector.cover_read())
         if witness and detector.position is not None:
             await witness.observe(str(detector.position))
         return result

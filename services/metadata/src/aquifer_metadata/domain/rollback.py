@@ -79,8 +79,11 @@ class PositionStore(Protocol):
         """Changes whenever statements may reach another server, or a restarted one; None if that cannot be seen."""
 
     @property
-    def server_run(self) -> str | None:
-        """Changes once a connection has reached another server, or a restarted one."""
+    def mark(self) -> int:
+        """The present moment, for `was_replaced_since`."""
+
+    def was_replaced_since(self, mark: int) -> bool:
+        """Returns whether any work since a mark ran on a server that has been replaced or restarted since."""
 
     async def history(self, writers: Collection[str]) -> History:
         """Reads the positions, once they and everything before them are durable."""
@@ -120,6 +123,11 @@ class RollbackDetector:
             self._advance, most_together=_MAX_BATCH
         )
 
+    @property
+    def mark(self) -> int:
+        """The present moment. Take it before a change, and give it to `cover_change`."""
+        return self._store.mark
+
     async def admit(self, seen: DatabasePosition | None, caller: str) -> None:
         """Checks that a caller that has seen this position may be served.
 
@@ -156,15 +164,15 @@ class RollbackDetector:
 
     async def cover_cluster(self) -> None:
         """Checks the database, and makes `position` cover the cluster metadata, which also changes without a request."""
+        mark = self.mark
         if not (await self.verify()).covers_cluster:
-            await self.cover_change()
+            await self.cover_change(mark)
 
-    async def cover_change(self) -> None:
-        """Returns once `position` covers everything committed so far."""
-        server_run = self._store.server_run
+    async def cover_change(self, mark: int) -> None:
+        """Returns once `position` covers everything that was committed since a mark."""
         await self._advances.answer(None)
         # A successor can have every earlier position, and still lack the change.
-        if self._store.server_run != server_run:
+        if self._store.was_replaced_since(mark):
             raise _replaced()
 
     async def try_covered_change(self, advance: Advance) -> bool:

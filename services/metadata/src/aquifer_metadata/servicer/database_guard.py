@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Final
 
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import WatchClusterMetadataResponse
@@ -80,6 +81,7 @@ class DatabaseGuard:
         if call.name in _UNGUARDED:
             return await handle()
         detector, is_admitted = self._detector, await self._admit(call)
+        mark = detector.mark
         try:
             response = await handle()
         except AquiferError as error:
@@ -90,7 +92,7 @@ class DatabaseGuard:
         if asks_identity or call.name in _CHANGE_HISTORY:
             await detector.refresh()
         is_change = not call.name.startswith(_NO_NEW_POSITION)
-        cover = detector.cover_change if is_change else detector.cover_read
+        cover = partial(detector.cover_change, mark) if is_change else detector.cover_read
         trailers = {}
         if is_admitted and await _is_trusted(call, cover()) and detector.position is not None:
             trailers[POSITION_HEADER] = str(detector.position)

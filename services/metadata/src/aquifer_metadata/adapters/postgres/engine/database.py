@@ -138,12 +138,19 @@ class _Seen:
 
     connections_opened: int = 0
     server_run: str | None = None
-    """The server that the newest connection has reached. Connections to any other are discarded."""
+    """The server that the newest connection or pooled transaction has reached. Connections to any other are discarded."""
+    answers: int = 0
+    former_answers: int = 0
+    """The value of `answers` when `server_run` last changed."""
     is_pooled: bool = False
     changes: int = 0
     """The number of connections that have broken or were opened."""
     answered_s: float = -inf
     """When the last statement or transaction ended, unless it failed."""
+
+    def reach(self, server_run: str | None) -> None:
+        if server_run != self.server_run:
+            self.server_run, self.former_answers = server_run, self.answers
 
 
 @dataclass(slots=True)
@@ -221,9 +228,13 @@ class Database(AbstractAsyncContextManager["Database"]):
         return self._seen.connections_opened
 
     @property
-    def server_run(self) -> str | None:
-        """Identifies the run of the server that the newest connection has reached."""
-        return self._seen.server_run
+    def mark(self) -> int:
+        """The present moment, for `was_replaced_since`."""
+        return self._seen.answers
+
+    def was_replaced_since(self, mark: int) -> bool:
+        """Returns whether any work since a mark ran on a server that has been replaced or restarted since."""
+        return self._seen.former_answers > mark
 
     @property
     def is_pooled(self) -> bool:
@@ -411,6 +422,7 @@ class Database(AbstractAsyncContextManager["Database"]):
             self._seen.is_pooled = True
             if not await connection.run_sync(apply_local_settings):
                 await _discard(connection, NOT_PRIMARY)
+            self._seen.reach(server_run_of(connection.info))
 
     async def _unless_replaced[T](self, work: Work[T], connection: AsyncConnection) -> T:
         """Runs work, and drops its result or its verdict if the server has turned out to be a former primary meanwhile."""
@@ -423,12 +435,13 @@ class Database(AbstractAsyncContextManager["Database"]):
         return result
 
     async def _check_server(self, connection: AsyncConnection) -> None:
-        if connection.invalidated or is_pooled(connection):
+        if connection.invalidated:
             return
-        if has_turned_read_only(connection):
+        if not is_pooled(connection) and has_turned_read_only(connection):
             await _discard(connection, NOT_PRIMARY)
         if server_run_of(connection.info) != self._seen.server_run:
             await _discard(connection, "another server has taken over")
+        self._seen.answers += 1
 
     def _refuse_former_server(
         self, _driver: object, entry: ConnectionPoolEntry, _proxy: object
@@ -463,7 +476,7 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     def _opened(self, _adapted: object, entry: ConnectionPoolEntry) -> None:
         del self._lifetime.preparing[asyncio.current_task()]
-        self._seen.server_run = server_run_of(entry.info)
+        self._seen.reach(server_run_of(entry.info))
         self._seen.connections_opened += 1
 
     def _distrust_connections(self, *_connection: object) -> None:

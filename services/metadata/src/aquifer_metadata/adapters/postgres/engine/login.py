@@ -24,7 +24,7 @@ class Login(ABC):
         """Returns the password for libpq's parameters of one host.
 
         Raises:
-            psycopg.OperationalError: There is none, or none in time.
+            psycopg.OperationalError: The source has no password, or did not supply it within the time-out.
         """
         try:
             async with asyncio.timeout(timeout_s):

@@ -36,7 +36,8 @@ _KEEPALIVE: Final = {
 }
 """With these, the server ends the sessions of a vanished replica and releases their locks. Its own default is two hours."""
 _SET_LOCAL: Final = "aquifer_set_local"
-_SESSION_START: Final = "aquifer_session_start"
+_SERVER_RUN: Final = "aquifer_server_run"
+_READ_ONLY_AT_START: Final = "aquifer_read_only_at_start"
 _READ_ONLY: Final = "default_transaction_read_only"
 _SESSION: Final = """
 SELECT to_regclass('remote_log_segment') IS NOT NULL, ARRAY(SELECT lower(name) FROM pg_settings WHERE source = 'client')
@@ -83,18 +84,15 @@ def create_engine(
             [(settings["synchronous_commit"],)] = await (
                 await connection.execute(_DURABLE_COMMIT, prepare=False)
             ).fetchall()
-            statement = sql.SQL(f"SELECT {IS_PRIMARY if pooled else SERVER_RUN}, ") + sql.SQL(
-                ", "
-            ).join(
+            statement = sql.SQL(f"SELECT {SERVER_RUN}, {IS_PRIMARY}, ") + sql.SQL(", ").join(
                 sql.SQL("set_config({}, {}, {})").format(name, str(value), pooled)
                 for name, value in settings.items()
             )
             if pooled:
                 connection.prepare_threshold = None
                 info[_SET_LOCAL] = statement.as_string(connection)
-            else:
-                [(server_run, *_)] = await (await connection.execute(statement)).fetchall()
-                info[_SESSION_START] = server_run, connection.info.parameter_status(_READ_ONLY)
+            [(info[_SERVER_RUN], *_)] = await (await connection.execute(statement)).fetchall()
+            info[_READ_ONLY_AT_START] = connection.info.parameter_status(_READ_ONLY)
             await connection.commit()
         except BaseException:
             await connection.close()
@@ -139,15 +137,15 @@ def is_pooled(connection: Connection | AsyncConnection) -> bool:
 
 def apply_local_settings(connection: Connection) -> bool:
     """Applies a pooled connection's server settings to the current transaction. Returns whether that runs on a primary."""
-    is_primary: bool = connection.exec_driver_sql(
+    connection.info[_SERVER_RUN], is_primary, *_ = connection.exec_driver_sql(
         connection.info[_SET_LOCAL], execution_options={"no_parameters": True}
-    ).scalar_one()
-    return is_primary
+    ).one()
+    return bool(is_primary)
 
 
 def server_run_of(info: Mapping[str, Any]) -> str | None:
-    """Returns the `SERVER_RUN` that a connection with this `info` reaches; None behind a transaction pooler."""
-    server_run: str | None = info.get(_SESSION_START, (None,))[0]
+    """Returns the `SERVER_RUN` that a connection with this `info` reaches. Behind a transaction pooler, it is that of the last transaction."""
+    server_run: str | None = info.get(_SERVER_RUN)
     return server_run
 
 
@@ -155,8 +153,7 @@ def has_turned_read_only(connection: AsyncConnection) -> bool:
     """Returns whether the server of a direct connection has announced that. It does so with a response, so this costs nothing."""
     assert connection.sync_connection is not None
     driver: Any = connection.sync_connection.connection.driver_connection
-    _, at_start = connection.info[_SESSION_START]
-    return bool(driver.info.parameter_status(_READ_ONLY) != at_start)
+    return bool(driver.info.parameter_status(_READ_ONLY) != connection.info[_READ_ONLY_AT_START])
 
 
 async def _settings(

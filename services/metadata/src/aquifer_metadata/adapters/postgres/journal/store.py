@@ -288,10 +288,11 @@ class SqlJournalStore:
         together = partial(positions.advance, self._reserved, _APPEND_WITH_POSITION, values)
         if self._detector and await self._detector.try_covered_change(together):
             return
+        mark = self._reserved.mark
         if not await self._reserved.write_once(lambda connection: _APPEND.rows(connection, values)):
             await self._require_head(lease, added.head)
         if self._detector:
-            await self._detector.cover_change()
+            await self._detector.cover_change(mark)
 
     async def _require_head(self, lease: Lease, head: Head) -> None:
         values = lease._asdict() | head._asdict()

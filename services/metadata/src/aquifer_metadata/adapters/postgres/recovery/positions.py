@@ -103,8 +103,11 @@ class SqlPositionStore:
         return None if self._database.is_pooled else self._database.connections_opened
 
     @property
-    def server_run(self) -> str | None:
-        return self._database.server_run
+    def mark(self) -> int:
+        return self._database.mark
+
+    def was_replaced_since(self, mark: int) -> bool:
+        return self._database.was_replaced_since(mark)
 
     async def history(self, writers: Collection[str]) -> History:
         async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
