@@ -41,6 +41,8 @@ _SETTLE_S: Final = 5.0
 # A process whose claims are this far apart may have been too busy to answer brokers, who then need time to take back their votes.
 _LATE_CLAIM_S: Final = 2.5
 _RECOUNT_S: Final = 8.0
+# A standby that shares an impediment has reported it too within this time, and is then no candidate.
+_SHARED_IMPEDIMENT_S: Final = 3.0
 
 
 @dataclass(slots=True)
@@ -90,6 +92,7 @@ class Ownership:
         self.meter: Final = LoadMeter(self._now_s, time.process_time)
         self._claimed_s = self._now_s() - LEASE_S
         self._yields_from_s = 0.0
+        self._impeded_since_s: float | None = None
         self._claim_error: AquiferError | None = None
         self._next_claim = asyncio.Event()
         self._is_leaving = False
@@ -194,6 +197,7 @@ class Ownership:
         shards = await self._store.claim(*claim)
         self._note_claim(asked_s)
         may_yield = bool(shards.candidates) and asked_s >= self._yields_from_s
+        impeded_s = self._impeded_s(claim, asked_s)
         # A process whose event loop is too busy to claim takes no further shard.
         renewal = claim._replace(shards=claim.shards._replace(wanted=frozenset()))
         self._keep(renewal if any(info.owner == self._id for info in shards.shards) else None)
@@ -204,8 +208,8 @@ class Ownership:
                 term.lose("the lease has ended")
             elif info.head.sequence < written[number]:
                 term.lose("the database lacks rounds that it had")
-            elif may_yield and claim.address in shards.unreachable:
-                term.lose("brokers cannot reach this coordinator, but can reach another")
+            elif may_yield and (reason := _reason_to_yield(term, claim, shards, impeded_s)):
+                term.lose(reason)
             elif term.shard is not None and not term.is_over:
                 term.shard.advance(shards.wal_epoch, shards.wal_floor)
                 term.shard.journal.mirror.shard_count = len(shards.shards)
@@ -230,6 +234,13 @@ class Ownership:
         if self._terms and self._now_s() - self._claimed_s > _LATE_CLAIM_S:
             self._yields_from_s = self._now_s() + _RECOUNT_S
         self._claimed_s = asked_s
+
+    def _impeded_s(self, claim: Claim, asked_s: float) -> float:
+        """Returns for how long every claim has named an impediment."""
+        if not claim.impediment or self._impeded_since_s is None:
+            self._impeded_since_s = asked_s if claim.impediment else None
+            return 0.0
+        return asked_s - self._impeded_since_s
 
     async def _withdraw(self) -> None:
         """Makes this process's last claim. Counted beside its replacement, it would give a small cluster more shards for good."""
@@ -330,6 +341,15 @@ class Ownership:
             followed.is_read = True
 
         await _all(map(read, self._followed.values()))
+
+
+def _reason_to_yield(term: Term, claim: Claim, shards: Shards, impeded_s: float) -> str:
+    """Returns why an owner should give a shard to another candidate before its lease ends; usually empty."""
+    if claim.address in shards.unreachable:
+        return "brokers cannot reach this coordinator, but can reach another"
+    if impeded_s >= _SHARED_IMPEDIMENT_S and term.shard and term.shard.journal.is_withholding:
+        return f"acknowledgements wait for the mirror, and {claim.impediment}"
+    return ""
 
 
 async def _all(steps: Iterable[Awaitable[None]]) -> None:

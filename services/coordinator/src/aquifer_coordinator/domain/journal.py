@@ -109,6 +109,11 @@ class ShardJournal:
         """Whether `checkpoint` has something to store."""
         return bool(self.unsaved_bytes or self._sequencer.open_bytes)
 
+    @property
+    def is_withholding(self) -> bool:
+        """Whether a round that the database has waits for the mirror before it is revealed."""
+        return bool(self._hidden)
+
     def inherit(self, written: Round) -> None:
         """Adopts an earlier owner's round that no checkpoint covers, and that the mirror may therefore lack."""
         self.mirror.add(written)
