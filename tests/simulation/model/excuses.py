@@ -337,6 +337,7 @@ def disaster(
     yield harmed
     for log, had in zip(logs, before, strict=True):
         for record, left in survey(log).items():
+            record.excused.may_hang = True  # The survey does not follow markers.
             needed = had[record] if is_rebuilt else _in_use(_own(record, had[record]))
             is_left = bool(left) if is_rebuilt else not needed.isdisjoint(left)
             if needed and not is_left and not (is_power_cut and record.excused.is_flushed):
@@ -398,6 +399,7 @@ def database_lost(logs: Sequence[Log], lost_s: float, manifest: Manifest, survey
             _forget_erasure(log, recent_s, manifest)
         for record in log.records:
             record.excused.is_unaudited = True
+            record.excused.may_hang |= record.fate is not Fate.STORED
             if record.accepted_s is not None and record.accepted_s > calm.now_s - _OFFSETS_LAG_S:
                 record.excused.may_be_redelivered = True
             deletion = record.excused.deletion
@@ -424,6 +426,7 @@ def last_changes_lost(
         _forget_erasure(log, recent_s, manifest)
         for record in log.records:
             record.excused.may_move |= record.written_s > recent_s
+            record.excused.may_hang = True
             if deletion := record.excused.deletion:
                 deletion.is_confirmed &= deletion.is_in_bucket or not _is_recent(deletion.asked_s)
                 _forget_final_deletion(deletion, recent_s)

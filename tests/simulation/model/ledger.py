@@ -110,6 +110,7 @@ class RecordExcuses:
         lost_copies: Its last copies, if a disaster has destroyed them. That was at `lost_s`.
         is_flushed: Its disks have had the time to store it, so a power cut is no excuse.
         may_move: A rebuild may give it another offset.
+        may_hang: The outcome of its transaction may be lost.
         may_be_redelivered: A rebuild may have lost its acceptance by the share group.
         was_compacted: One replica has compacted it away. Another may still serve it.
         is_unaudited: No audit can remember it, so its loss needs no finding.
@@ -121,6 +122,7 @@ class RecordExcuses:
     lost_s: float = 0
     is_flushed: bool = False
     may_move: bool = False
+    may_hang: bool = False
     may_be_redelivered: bool = False
     was_compacted: bool = False
     is_unaudited: bool = True

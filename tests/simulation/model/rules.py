@@ -175,6 +175,12 @@ def damaged_partitions(findings: Iterable[Mapping[str, Any]]) -> Iterator[tuple[
             yield from ((each["topic"], each["partition"]) for each in finding["partitions"])
 
 
+def judge_hanging(first: Record) -> Iterator[Problem]:
+    """Yields a problem unless a disaster explains why a record's transaction hangs. The operator's remedy would hide it."""
+    if not first.excused.may_hang:
+        yield Problem(RECORDS, "a transaction hangs", (first,))
+
+
 def knows_of_rollback(findings: Iterable[Mapping[str, Any]]) -> bool:
     """Whether `aquifer status --json` fails because the database has lost commits."""
     return any((e["code"], e["severity"]) == ("database_outdated", "error") for e in findings)

@@ -468,6 +468,15 @@ BUGS = (
         scenario="disks/in_wal_files/lose_all_after_process_exactly_once_in_in_wal_files",
     ),
     Bug(
+        name="failed-marker-is-dropped",
+        description="A transaction completes although one of its shards has not taken the marker.",
+        module="aquifer_broker.transactions.markers",
+        old="                    failed[partition] = result.code",
+        new="                    continue",
+        rule=1,
+        scenario="stateless/in_wal_files+in_wal_files/spread,begin_across_shards,crash_before_markers,end_transaction",
+    ),
+    Bug(
         name="rewind-is-not-saved",
         description="A group's lower offset is acknowledged like a plain commit.",
         module="aquifer_metadata.domain.recovery.awaited",

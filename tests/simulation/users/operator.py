@@ -110,7 +110,7 @@ class Operator:
         if finding["code"] == "transaction_hanging":
             [where] = finding["partitions"]
             place = f"--topic={where['topic']}", f"--partition={where['partition']}"
-            verb = "commit" if self._was_committed(finding, where) else "abort"
+            verb = self._decide(finding, where)
             commands = [[*each, *place] for each in commands if verb in each]
         await self.run(commands)
 
@@ -158,11 +158,21 @@ class Operator:
         await failure_of(ask(ApiKey.ELECT_LEADERS, 1, election_type=0, topic_partitions=places), 2)
         return not failure
 
-    def _was_committed(self, finding, where):
-        """Asks the application whether it wanted to commit."""
+    def _decide(self, finding, where):
+        """Asks the application whether it wanted to commit or to abort a hanging transaction."""
         offset = int(re.search(r"at offset (\d+)", finding["cause"])[1])
-        logs = (log for life in self._site.lives for log in life.logs if log.is_live)
-        records = (each for log in logs if log.name == where["topic"] for each in log.records)
         place = True, where["partition"], offset
-        fates = [e.fate for e in records if (e.is_transactional, e.partition, e.offset) == place]
-        return fates[-1:] in ([Fate.STORED], [Fate.UNKNOWN])
+        found = [
+            (life, each)
+            for life in self._site.lives
+            for log in life.logs
+            if log.is_live and log.name == where["topic"]
+            for each in log.records
+            if (each.is_transactional, each.partition, each.offset) == place
+        ]
+        if not found:
+            return "abort"
+        life, first = found[-1]
+        for problem in rules.judge_hanging(first):
+            life.report(problem)
+        return "commit" if first.fate in (Fate.STORED, Fate.UNKNOWN) else "abort"
