@@ -7,9 +7,11 @@ from contextlib import contextmanager
 
 import pytest
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import CommitOffsetsRequest
+from aquifer_admin.access.failures import STANDARD_AUTHORIZER
+from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.access import AccessChange, Acl, ScramCredential
 from aquifer_core.cluster_metadata.topology import GroupOffset
-from aquifer_core.errors import ErrorReason, UnavailableError
+from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError, UnavailableError
 from aquifer_metadata.domain.recovery import awaited
 from aquifer_metadata.servicer import awaited_manifests
 from aquifer_rpc.client.calls import call_unary
@@ -20,8 +22,10 @@ from confluent_kafka.admin import AdminClient
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import CLIENT_DEADLINE_S, in_thread
 from fixtures.clients.wire_transactions import WireProducer, read_committed
+from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
+from kio.schema.errors import ErrorCode
 
 REBUILD = "aquifer metadata rebuild --apply"
 TOPICS = ("classic", "coordinated")
@@ -47,6 +51,17 @@ def store_down():
         patch.setattr(awaited, "MAX_POSITION_WAIT_S", 0.3)
         patch.setattr(awaited_manifests, "MAX_WAIT_S", 0.3)
         yield
+
+
+def credential(name, salt):
+    return ScramCredential(
+        name=name,
+        mechanism="SCRAM-SHA-256",
+        iterations=4096,
+        salt=salt,
+        stored_key=b"k" * 32,
+        server_key=b"s" * 32,
+    )
 
 
 def newest(cluster):
@@ -217,17 +232,38 @@ async def test_a_disk_can_be_freed_while_the_store_is_down(cluster):
 
 
 @pytest.mark.wide
-async def test_a_backup_brings_back_no_revoked_right_user_or_password(cluster):
-    def credential(name, salt):
-        return ScramCredential(
-            name=name,
-            mechanism="SCRAM-SHA-256",
-            iterations=4096,
-            salt=salt,
-            stored_key=b"k" * 32,
-            server_key=b"s" * 32,
-        )
+async def test_a_repeated_deletion_fails_until_the_bucket_has_the_first(cluster):
+    await cluster.stop(1)
+    secured = {"authorizer.class.name": STANDARD_AUTHORIZER, "super.users": "User:ANONYMOUS"}
+    await cluster.start_broker(1, secured)
+    acl = "--principal User:bob --topic classic --operation read"
+    await cluster.json(f"aquifer acls create {acl}")
+    access = cluster.nodes[1].services.metadata.access
+    await access.alter(AccessChange(added_credentials=[credential("bob", b"the only salt")]))
+    await commit(cluster, "readers", 0)
+    commands = [f"aquifer acls delete {acl} --yes", "aquifer users delete bob --yes"]
 
+    async def delete_group():
+        async with KafkaWire(cluster.nodes[1].port("PLAINTEXT")) as wire:
+            response = await wire.ask(ApiKey.DELETE_GROUPS, 2, {"groups_names": ["readers"]})
+        return response.results[0].error_code
+
+    with store_down():
+        for _ in range(2):
+            for command in commands:
+                with pytest.raises(AquiferError, match="has taken effect"):
+                    await cluster.json(command)
+            assert await delete_group() is ErrorCode.coordinator_not_available
+
+    for command in commands:
+        with pytest.raises(InvalidRequestError, match=r"no ACL matches|no stored"):
+            await cluster.json(command)
+    assert await delete_group() is ErrorCode.group_id_not_found
+    assert not saved_offsets(cluster)
+
+
+@pytest.mark.wide
+async def test_a_backup_brings_back_no_revoked_right_user_or_password(cluster):
     access, acl = cluster.nodes[1].services.metadata.access, Acl(2, "t", 3, "User:left", "*", 3, 3)
     users = [credential(name, b"the first salt") for name in ("stays", "left", "changed")]
     await access.alter(AccessChange(added_acls=[acl], added_credentials=users))

@@ -310,3 +310,23 @@ async def test_an_erasure_that_waits_for_storage_goes_on_after_a_rebuild(cluster
             assert segments()
     await eventually(lambda: cluster.json("aquifer metadata confirm --apply"))
     await eventually(lambda: not segments())
+
+
+async def test_records_are_listed_once_although_a_backup_still_has_their_segments(cluster):
+    await cluster.create("tiered")
+    for _ in range(3):
+        await cluster.tier("tiered")
+    backup = await cluster.back_up()
+    await cluster.delete_records("tiered", 25)
+
+    async def have_moved():
+        return sum(row["segments"] for row in await cluster.until_trashed("tiered", 25)) == 2
+
+    await eventually(have_moved)
+    await cluster.stop_all()
+    await cluster.restore_backup(backup)
+    await cluster.json(REBUILD)
+    await cluster.start(1)
+
+    rows = await cluster.until_trashed("tiered", 25)
+    assert [(row["start_offset"], row["end_offset"]) for row in rows] == [(0, 19), (20, 24)]

@@ -91,6 +91,7 @@ from aquifer_metadata.adapters.postgres.engine.change_marks import PRUNE_INTERVA
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.durability import POLL_INTERVAL_S, Durability
+from aquifer_metadata.adapters.postgres.engine.primary import LOGIN_TRIAL_S
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
 from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
 from aquifer_metadata.adapters.postgres.journal.release import LogRelease
@@ -240,6 +241,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             SupervisedLoop(
                 "standby detection", durability.poll, interval_s=POLL_INTERVAL_S, backoff_max_s=2.0
             ),
+            SupervisedLoop("trial login", database.connector.try_login, interval_s=LOGIN_TRIAL_S),
             *_serve_cluster(settings, server, database, signal, manifests),
             *_serve_remote_logs(settings, server, database, signal),
             *_serve_reports(

@@ -118,7 +118,7 @@ async def test_status_names_the_basis_and_its_remedy_ends_the_warning(replicated
             document = (await status(session)).document
         assert document["durability"]["basis"] == basis
         assert [warning in each for each in document["warnings"]] == [True] * bool(warning)
-        return document["durability"]
+        return document
 
     stated = MetadataSettings(database=DatabaseSettings(dsn=plain_dsn, durable=True))
     async with running_server(stated) as service:
@@ -130,6 +130,12 @@ async def test_status_names_the_basis_and_its_remedy_ends_the_warning(replicated
         await set_system(own, NAMES, "db2, db3")
         await eventually(lambda: says(service, "standby", "with FIRST 2"))
         await set_system(own, NAMES, "FIRST 2 (db2, db3)")
-        durability = await eventually(lambda: says(service, "standby"))
-        assert durability["failover"] == "A failover is safe only to db2 or db3."
+        document = await eventually(lambda: says(service, "standby"))
+        assert document["durability"]["failover"] == "A failover is safe only to db2 or db3."
         assert await sql(own, "SELECT DISTINCT sync_state FROM pg_stat_replication") == [("sync",)]
+        await set_system(own, NAMES, "away")
+        document = await eventually(lambda: says(service, "neither"))
+        assert "safe" not in document["durability"]["failover"]
+        [blocked] = (each for each in document["findings"] if each["code"] == "database_blocked")
+        assert "not connected: away" in blocked["cause"]
+        await set_system(own, NAMES, "")

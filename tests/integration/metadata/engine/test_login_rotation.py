@@ -5,18 +5,18 @@ from uuid import uuid4
 import pytest
 from aquifer_admin.commands.status import status
 from aquifer_admin.services.connection import ConnectionOptions, Session
-from aquifer_metadata.app import running_server
+from aquifer_metadata import app
 from aquifer_metadata.settings import DatabaseSettings, MetadataSettings
 from fixtures.metadata.standbys import sql
 from fixtures.polling import eventually
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 
-@pytest.mark.parametrize(
-    "ended", ["true", pytest.param("query LIKE 'LISTEN%'", marks=pytest.mark.wide)]
-)
-async def test_a_refused_login_is_a_finding_until_the_file_is_right(database_dsn, tmp_path, ended):
-    """The finding appears whether all sessions have ended, or only one outside the pool."""
+@pytest.mark.parametrize("ends_sessions", [True, pytest.param(False, marks=pytest.mark.wide)])
+async def test_a_refused_login_is_a_finding_until_the_file_is_right(
+    database_dsn, tmp_path, monkeypatch, ends_sessions
+):
+    monkeypatch.setattr(app, "LOGIN_TRIAL_S", 0.2)
     role, parameters = f"role_{uuid4().hex}", conninfo_to_dict(database_dsn)
     await sql(
         database_dsn,
@@ -26,7 +26,7 @@ async def test_a_refused_login_is_a_finding_until_the_file_is_right(database_dsn
     (file := tmp_path / "password").write_text("first\n")
     dsn = make_conninfo(**parameters | {"user": role, "password": None})
     settings = MetadataSettings(database=DatabaseSettings(dsn=dsn, password_file=file))
-    async with running_server(settings) as service:
+    async with app.running_server(settings) as service:
         own = (f"127.0.0.1:{service.port}",)
         options = ConnectionOptions(metadata=own, manager=own, storage=own, timeout_s=60)
 
@@ -39,10 +39,11 @@ async def test_a_refused_login_is_a_finding_until_the_file_is_right(database_dsn
             )
 
         await sql(database_dsn, f"ALTER ROLE {role} PASSWORD 'zwölf #2'")
-        end = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}' AND {ended}"
-        await eventually(lambda: sql(database_dsn, end))
+        if ends_sessions:
+            end = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}'"
+            await eventually(lambda: sql(database_dsn, end))
         await eventually(lambda: errors_are("database_login_refused"))
-        if ended == "true":
+        if ends_sessions:
             await eventually(lambda: not service.ready)
             assert await errors_are("database_login_refused")
         file.write_text("zwölf #2\r\n", encoding="utf-8-sig")

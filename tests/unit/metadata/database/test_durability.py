@@ -37,16 +37,16 @@ def test_the_setting_is_parsed(setting, count, names, is_quorum):
         (replication(""), False, "", ""),
         (replication("", others="debezium"), False, "", ""),
         (replication("", "a", slots="b"), False, "only asynchronous standbys (a, b)", "to a can"),
-        (replication("a"), False, "", "only to a."),
+        (replication("a"), False, "", "No standby is known"),
         (replication("A", "a"), True, "", "only to a."),
         (replication("*", "a"), True, "", "only to a."),
-        (replication("a", "a", has_fsync=False), False, "fsync=off", "only to a."),
+        (replication("a", "a", has_fsync=False), False, "fsync=off", "No standby is known"),
         (replication("a", "a b", others="debezium", slots="c"), True, "", "only to a."),
         (replication("a, b", "a b"), True, "with FIRST 2", "a, b, and only if no standby"),
         (replication("a, b", "a"), True, "with FIRST 2", "a, b, and only if no standby"),
         (replication("*", "walreceiver walreceiver"), True, "with FIRST 2", "the most WAL"),
         (replication("FIRST 2 (a, b)", "a b"), True, "", "only to a or b."),
-        (replication("FIRST 2 (a, b)", "a"), False, "", "only to a or b."),
+        (replication("FIRST 2 (a, b)", "a"), False, "", "No standby is known"),
         (replication("ANY 2 (a, b, c)", "a b c"), True, "", "c, and only if fewer than 2"),
         (replication("*", others="pg_receivewal"), False, "lets pg_receivewal confirm", ""),
         (replication("*", "a", others="debezium"), False, "lets debezium confirm", ""),
@@ -54,10 +54,33 @@ def test_the_setting_is_parsed(setting, count, names, is_quorum):
     ],
 )
 def test_advice(seen, is_synchronous, warning, failover):
-    report = seen.report(Basis.NEITHER)
+    report = seen.report(Basis.STANDBY if is_synchronous else Basis.NEITHER)
     assert seen.is_synchronous is is_synchronous
     assert [warning in each for each in report.warnings] == ([True] if warning else [])
     assert failover in report.failover if failover else not report.failover
+
+
+def test_a_standby_that_has_confirmed_no_commit_is_not_called_safe():
+    assert "No standby is known" in replication("a", "a").report(Basis.NEITHER).failover
+
+
+@pytest.mark.parametrize(
+    ("seen", "blockage"),
+    [
+        (replication("", "a"), ""),
+        (replication("a, b", "b"), ""),
+        (replication("*", others="pg_receivewal"), ""),
+        (
+            replication("a", "b"),
+            "waits for 1 of its standbys and 0 can confirm (not connected: a);",
+        ),
+        (replication("ANY 2 (a, b, c)", "b"), "and 1 can confirm (not connected: a, c);"),
+        (replication("*"), "and 0 can confirm; start a standby"),
+    ],
+)
+def test_a_missing_standby_is_named_if_commits_wait_for_it(seen, blockage):
+    said = seen.report(Basis.NEITHER).blockage
+    assert blockage in said if blockage else not said
 
 
 def test_a_statement_allows_read_replicas_but_not_fsync_off():

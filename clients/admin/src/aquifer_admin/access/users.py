@@ -2,12 +2,13 @@
 
 import hashlib
 import secrets
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.access import MIN_SCRAM_ITERATIONS, SCRAM_HASHES
-from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.errors import AquiferError, InvalidRequestError, PermissionDeniedError
 from aquifer_core.text.escaping import shortened
 from confluent_kafka import KafkaError
 
@@ -120,14 +121,33 @@ async def delete_credentials(cluster: KafkaCluster, credentials: Sequence[Creden
     await _alter(cluster, "deletions", list(map(_key, credentials)))
 
 
-async def _alter(cluster: KafkaCluster, field: str, changes: Sequence[dict[str, Any]]) -> None:
+@asynccontextmanager
+async def absence_confirmed(cluster: KafkaCluster, *, dry_run: bool) -> AsyncIterator[None]:
+    """Surrounds the search for users or ACLs to delete. If it refuses, and a rebuild could still bring them back, raises that error instead.
+
+    A deletion takes effect even if its request fails because the store is down. A broker answers the next change, here one
+    without an effect, only once the bucket has every earlier one.
+    """
+    try:
+        yield
+    except InvalidRequestError:
+        nobody = {"name": secrets.token_hex(_SALT_BYTES), "mechanism": _NUMBERS[DEFAULT_MECHANISM]}
+        if not dry_run:
+            with suppress(PermissionDeniedError):
+                await _alter(cluster, "deletions", [nobody], task="confirm earlier deletions")
+        raise
+
+
+async def _alter(
+    cluster: KafkaCluster, field: str, changes: Sequence[dict[str, Any]], task: str = ""
+) -> None:
     """Sends one request for each change, because a request may name a user only once."""
     for done, change in enumerate(changes):
         fields = {"deletions": [], "upsertions": [], field: [change]}
         try:
             for result in (await cluster.ask_any("alter_user_scram_credentials", **fields)).results:
                 if result.error_code != KafkaError.RESOURCE_NOT_FOUND:
-                    check(result, f"change user {shortened(result.user)!r}", "alter")
+                    check(result, task or f"change user {shortened(result.user)!r}", "alter")
         except AquiferError as error:
             text = f"{counted(done, 'credential')} had been changed; see `aquifer users list`"
             raise (extended(error, text) if done else error) from None

@@ -38,6 +38,10 @@ async def check_database(
         found.append(
             outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
         )
+    found += [
+        FindingCode.DATABASE_BLOCKED.found("database", f"database: {blockage}", "")
+        for blockage in sorted({state.blockage for state in described if state.blockage})
+    ]
     awaited = list(recovery.awaited_brokers)
     incomplete = partial(FindingCode.RECOVERY_INCOMPLETE.found, "recovery")
     if AWAITED_JOURNAL in awaited:

@@ -52,6 +52,7 @@ class DatabaseState:
     """The fields of `DescribeDatabaseResponse`. `durability` is None if the replica does not say."""
 
     error: str
+    blockage: str
     warnings: Sequence[str]
     watch_refusal: str
     durability: Durability | None
@@ -63,6 +64,7 @@ def database_state(response: pb.DescribeDatabaseResponse) -> DatabaseState:
     basis, failover = _BASES.get(response.durability_basis), response.failover_advice or None
     return DatabaseState(
         error=response.error,
+        blockage=response.blockage,
         warnings=response.warnings,
         watch_refusal=response.watch_refusal,
         durability=Durability(basis=basis, failover=failover) if basis else None,

@@ -79,6 +79,14 @@ class DeletedSegments:
     last_deleted_ms: int
     kept_until_ms: int
 
+    @property
+    def unbroken_range(self) -> range:
+        """The offsets from its first to its last, if it has them all; otherwise none."""
+        if self.start_offset is None or self.end_offset is None:
+            return range(0)
+        spanned = range(self.start_offset, self.end_offset + 1)
+        return spanned if self.offsets >= len(spanned) else range(0)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Trash:
@@ -131,7 +139,7 @@ async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[Delete
 async def read_trash(session: Session, name: str = "") -> Trash:
     """Returns the trash of the topics with a name, or of all.
 
-    The store's trash is read last, because records move there. One that moves meanwhile is listed twice, and never missed.
+    The store's trash is read last, because records move there. One that moves meanwhile is never missed.
     """
     state = await session.metadata.describe_trash()
     topics = await read_deleted_topics(session.metadata, name)
@@ -142,7 +150,13 @@ async def read_trash(session: Session, name: str = "") -> Trash:
     own = cluster_digest(state.cluster_id)
     kept = {(str(each.where.topic_id), each.where.partition): each for each in starts}
     segments = [_segments(entry, own, kept) for page in pages for entry in page.entries]
-    segments += (_in_place(each) for each in starts if each.count(each.offsets))
+    moved = {
+        (row.topic_id, row.partition): row
+        for row in segments
+        if row.is_own and row.reason == TrashReason.BELOW_LOG_START
+    }
+    in_place = (_in_place(e, moved.get((str(e.where.topic_id), e.where.partition))) for e in starts)
+    segments += (row for row in in_place if row.offsets)
     segments.sort(key=lambda row: (row.topic, row.topic_id, row.partition, row.start_offset))
     if not name:
         # Their disks can have deleted records too, which must not outlast an erasure and be tiered later.
@@ -204,18 +218,23 @@ async def _with_logs(
     return list(map(completed, topics))
 
 
-def _in_place(starts: Starts) -> DeletedSegments:
-    recorded, offsets, untiered_bytes = starts.recorded, starts.offsets, 0
+def _in_place(starts: Starts, moved: DeletedSegments | None) -> DeletedSegments:
+    """Leaves out the records that have `moved` to the store's trash. A database from a backup still lists their segments."""
+    recorded, offsets = starts.recorded, starts.offsets
+    stored_bytes = recorded.size_bytes
     if (log := starts.log) and starts.untiered:
         held = log.log_end_offset - log.kept_start_offset
-        untiered_bytes = log.local_only_bytes * len(starts.untiered) // held
+        stored_bytes += log.local_only_bytes * len(starts.untiered) // held
+    if moved and offsets and offsets.start in (there := moved.unbroken_range):
+        offsets = range(there.stop, offsets.stop)
+        stored_bytes = stored_bytes * len(offsets) // len(starts.offsets)
     return _converted(
         DeletedSegments,
         recorded,
         reason=TrashReason.BELOW_LOG_START,
         is_own=True,
         segments=0,
-        stored_bytes=recorded.size_bytes + untiered_bytes,
+        stored_bytes=stored_bytes,
         offsets=starts.count(offsets),
         start_offset=offsets.start,
         end_offset=offsets.stop - 1,

@@ -43,6 +43,7 @@ class FindingCode(StrEnum):
     CLOCK_WRONG = "clock_wrong", "error", "A clock is off by more than 5 s."
     DATABASE_OUTDATED = "database_outdated", "error", "The database has lost commits, or is empty beside a used bucket."
     DATABASE_LOGIN_REFUSED = "database_login_refused", "error", "PostgreSQL refuses the login of a metadata service, or the service cannot obtain its password."
+    DATABASE_BLOCKED = "database_blocked", "error", "PostgreSQL commits nothing, because a standby that it waits for is not connected."
     DATABASE_NOT_DURABLE = "database_not_durable", "warning", "A setting of PostgreSQL lets it lose commits."
     RECOVERY_INCOMPLETE = "recovery_incomplete", "error", "A rebuild was interrupted, or awaits brokers."
     ACCESS_SUSPENDED = "access_suspended", "warning", "After a recovery, brokers with an authorizer serve only super users until `aquifer access confirm --apply`."

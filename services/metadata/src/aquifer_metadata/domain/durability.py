@@ -27,11 +27,13 @@ class DurabilityReport:
     Attributes:
         failover: A sentence on the standbys that may be promoted; empty if there is nothing to say.
         warnings: The settings that can lose commits, each with its remedy.
+        blockage: Why no commit can complete, with the remedy; usually empty.
     """
 
     basis: Basis
     failover: str
     warnings: Sequence[str]
+    blockage: str
 
 
 class Receiver(NamedTuple):
@@ -92,7 +94,12 @@ class Replication:
             if basis is Basis.STATED:
                 warning += ", or unset AQUIFER_METADATA_DATABASE__DURABLE, which states that it loses no commit"
             warnings.append(warning)
-        return DurabilityReport(basis=basis, failover=self._failover(), warnings=warnings)
+        return DurabilityReport(
+            basis=basis,
+            failover=self._failover(basis),
+            warnings=warnings,
+            blockage="" if basis is Basis.STATED else self._blockage(),
+        )
 
     @property
     def _listed(self) -> list[str]:
@@ -140,7 +147,17 @@ class Replication:
                 f" synchronous_standby_names with FIRST {len(candidates)} to wait for all, or list only the standby that you would promote"
             )
 
-    def _failover(self) -> str:
+    def _blockage(self) -> str:
+        count, present = self.requirement.count, len(self._listed) + len(self._impostors)
+        if present >= count:
+            return ""
+        away = _joined(self._candidates[present:])
+        return (
+            f"PostgreSQL commits nothing, because it waits for {count} of its standbys and {present} can confirm"
+            f"{away and f' (not connected: {away})'}; start a standby, or correct synchronous_standby_names"
+        )
+
+    def _failover(self, basis: Basis) -> str:
         count, candidates = self.requirement.count, self._candidates
         if not count:
             unlisted = _joined(self._unlisted)
@@ -149,6 +166,9 @@ class Replication:
             )
         if self._impostors or len(candidates) < count:
             return ""
+        # A listed standby lacks what was committed while the list was empty, until it has confirmed a later commit.
+        if basis is Basis.NEITHER or not self.is_synchronous:
+            return "No standby is known to have every commit, so a failover may need a rebuild."
         if len(candidates) == count:
             return f"A failover is safe only to {_joined(candidates, ' or ')}."
         spare = "no standby is" if count == 1 else f"fewer than {count} standbys are"

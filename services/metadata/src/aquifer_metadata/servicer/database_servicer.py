@@ -47,6 +47,7 @@ class DatabaseServicer(DatabaseServiceServicer):
             watch_refusal=self._watch_refusal(),
             durability_basis=_BASES[durability.basis],
             failover_advice=durability.failover,
+            blockage=durability.blockage,
             manifest_overdue_s=await self._manifest_overdue_s(),
         )
 

@@ -23,6 +23,7 @@ from aquifer_admin.access.explanation import (
     explain,
     read_authorizer,
 )
+from aquifer_admin.access.users import absence_confirmed
 from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.errors import UsageError
@@ -211,14 +212,15 @@ async def delete(
             revoked.among(stored) if every else [acl for acl in stored if _respelled(acl) in named]
         )
         kept = sorted(set(given.among(stored)).difference(found)) if every else []
-        if kept and not found:
-            raise InvalidRequestError(
-                "only denials match, so nothing was deleted; add --deny to delete them"
-            )
-        if not found:
-            raise InvalidRequestError(
-                "no ACL matches, so nothing was deleted; compare the pattern, host and permission with `aquifer acls list`"
-            )
+        async with absence_confirmed(kafka, dry_run=dry_run):
+            if kept and not found:
+                raise InvalidRequestError(
+                    "only denials match, so nothing was deleted; add --deny to delete them"
+                )
+            if not found:
+                raise InvalidRequestError(
+                    "no ACL matches, so nothing was deleted; compare the pattern, host and permission with `aquifer acls list`"
+                )
         work = partial(delete_acls, kafka, found)
         report = await delete_shown(
             work, "ACL", ACL_COLUMNS, acl_rows(found), dry_run=dry_run, yes=yes

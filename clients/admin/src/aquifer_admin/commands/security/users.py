@@ -121,7 +121,8 @@ async def delete(
     mechanisms = _mechanisms(mechanism)
     async with connect(session, admin_settings(session)) as cluster:
         stored = await users.read_credentials(cluster)
-        found = users.select_credentials(stored, names, mechanisms)
+        async with users.absence_confirmed(cluster, dry_run=dry_run):
+            found = users.select_credentials(stored, names, mechanisms)
         staying = {credential.user for credential in set(stored).difference(found)}
         owners = {True: set(names), None: set(names) - staying, False: set()}[deletes_acls]
         grants = await read_grants(cluster, owners)

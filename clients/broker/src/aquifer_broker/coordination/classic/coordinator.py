@@ -282,12 +282,12 @@ class GroupCoordinator:
             group = self._groups.get(group_id)
             if group is not None and group.state is not GroupState.EMPTY:
                 return ErrorCode.non_empty_group
-            if not known:
-                return ErrorCode.group_id_not_found
-            # Before the offsets: a member that joins now starts a new group and commits after the deletion.
-            await self._delete_group(group_id)
+            if known:
+                # Before the offsets: a member that joins now starts a new group and commits after the deletion.
+                await self._delete_group(group_id)
+            # For an unknown group, this waits until the bucket has an earlier deletion whose request has failed.
             await self.delete_offsets(group_id, None, coordination)
-            return ErrorCode.none
+            return ErrorCode.none if known else ErrorCode.group_id_not_found
 
     async def _delete_group(self, group_id: str) -> None:
         self.drop(group_id, ErrorCode.group_id_not_found)

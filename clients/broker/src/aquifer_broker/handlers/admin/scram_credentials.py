@@ -82,10 +82,11 @@ class ScramCredentialHandlers:
         try:
             credentials = (await self._cache.refresh()).credentials
             stored = {(credential.name, credential.mechanism) for credential in credentials}
-            failures |= {name: _NOT_FOUND for name, _ in removed - stored}
             await self._cache.alter(
                 AccessChange(added_credentials=added, removed_credentials=sorted(removed & stored))
             )
+            # Only now is an earlier deletion known to be in the bucket, and a client takes this answer for success.
+            failures |= {name: _NOT_FOUND for name, _ in removed - stored}
         except AquiferError as error:
             failures = dict.fromkeys(counts, failure_of(error)) | failures
         return {"results": [Sparse(failures.get(name, {}), user=name) for name in counts]}

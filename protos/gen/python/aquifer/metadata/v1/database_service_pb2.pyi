@@ -76,6 +76,7 @@ class DescribeDatabaseResponse(_message.Message):
     DURABILITY_BASIS_FIELD_NUMBER: _builtins.int
     FAILOVER_ADVICE_FIELD_NUMBER: _builtins.int
     MANIFEST_OVERDUE_S_FIELD_NUMBER: _builtins.int
+    BLOCKAGE_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """Why requests are refused, with the remedy; empty if none are."""
     watch_refusal: _builtins.str
@@ -86,6 +87,8 @@ class DescribeDatabaseResponse(_message.Message):
     """A sentence on the standbys that may be promoted; empty if there is nothing to say."""
     manifest_overdue_s: _builtins.float
     """For how long changes have waited for a cluster manifest while none was stored; 0 if none waits."""
+    blockage: _builtins.str
+    """Why no commit can complete, with the remedy; empty if commits can."""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Settings of PostgreSQL under which a crash or a failover loses commits."""
@@ -99,10 +102,11 @@ class DescribeDatabaseResponse(_message.Message):
         durability_basis: Global___DurabilityBasis.ValueType = ...,
         failover_advice: _builtins.str = ...,
         manifest_overdue_s: _builtins.float = ...,
+        blockage: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["durability_basis", b"durability_basis", "error", b"error", "failover_advice", b"failover_advice", "manifest_overdue_s", b"manifest_overdue_s", "warnings", b"warnings", "watch_refusal", b"watch_refusal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockage", b"blockage", "durability_basis", b"durability_basis", "error", b"error", "failover_advice", b"failover_advice", "manifest_overdue_s", b"manifest_overdue_s", "warnings", b"warnings", "watch_refusal", b"watch_refusal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -18,7 +18,8 @@ from aquifer_core.upgrade.level import ClusterLevel
 
 from aquifer_metadata.domain.durability import Basis
 
-MAX_WAIT_S: Final = 10.0
+MAX_WAIT_S: Final = 8.0
+"""The command gives a request ten seconds, and a timeout would not tell its user that the change has taken effect."""
 MAX_POSITION_WAIT_S: Final = 4.0
 """Brokers give a write of a group's position five seconds."""
 _TURN_WAIT_S: Final = 5.0

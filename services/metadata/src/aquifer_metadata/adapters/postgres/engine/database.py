@@ -17,7 +17,6 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final, NoReturn, Protocol
 
-import psycopg
 import structlog
 from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
@@ -264,8 +263,7 @@ class Database(AbstractAsyncContextManager["Database"]):
     async def probe(self) -> None:
         """Like `ping`, unless the database has just answered another statement. It also tries a refused login again."""
         if self.connector.login_refusal():
-            with suppress(psycopg.OperationalError):  # The open connections may still work.
-                await (await self.connector.connect()).close()
+            await self.connector.try_login()
         if time.monotonic() - self._seen.answered_s >= _JUST_NOW_S:
             await self.ping()
 

@@ -7,8 +7,10 @@ what its first server connection said.
 import asyncio
 import os
 import socket
+import time
 from collections.abc import Mapping
 from contextlib import suppress
+from math import inf
 from typing import Any, Final
 
 import psycopg
@@ -26,6 +28,10 @@ SERVER_RUN: Final = "extract(epoch FROM pg_postmaster_start_time())::text"
 """An SQL expression that differs between servers, and after a restart."""
 NOT_PRIMARY: Final = "the server is a standby or read-only"
 
+LOGIN_TRIAL_S: Final = 60.0
+
+_REFUSAL_HOLDS_S: Final = 0.5
+"""For this long after a refused login, further attempts fail without asking the server, which logs each and may lock the role."""
 _FAILED: Final = FailedAddresses(remember_s=24 * 3600.0)
 
 
@@ -41,10 +47,16 @@ class Connector:
         self.parameters = parameters
         self._login = login
         self._refusal: str | None = None
+        self._refused_s = -inf
 
     def login_refusal(self) -> str | None:
         """Returns why the last attempt to connect failed, if its login was at fault."""
         return self._refusal
+
+    async def try_login(self) -> None:
+        """Brings `login_refusal` up to date. Call it every `LOGIN_TRIAL_S`, because open connections outlive a changed password."""
+        with suppress(psycopg.OperationalError):
+            await (await self.connect()).close()
 
     async def connect(self, **overrides: Any) -> psycopg.AsyncConnection[Any]:
         """Opens a connection, with further arguments of psycopg. Of several addresses, it tries failed ones last.
@@ -52,10 +64,13 @@ class Connector:
         Raises:
             psycopg.OperationalError: No address has a primary that accepted it.
         """
+        if self._refusal and time.monotonic() - self._refused_s < _REFUSAL_HOLDS_S:
+            raise psycopg.OperationalError(self._refusal)
         try:
             connection = await self._connect_to_any({**self.parameters, **overrides})
         except psycopg.OperationalError as error:
             self._refusal = " ".join(str(error).split()) if is_refused_login(error) else None
+            self._refused_s = time.monotonic()
             raise
         self._refusal = None
         return connection
