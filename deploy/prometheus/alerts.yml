@@ -187,7 +187,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the offsets of the last {{ $value }} seconds are only in PostgreSQL"
-          description: "The coordinator cannot write to the bucket. Check storage and the store. Meanwhile coordinated topics are not tiered, and a rebuild could change their newest offsets."
+          description: "The coordinator cannot write to the bucket. Check storage and the store. Meanwhile coordinated topics are not tiered. Unless the database is protected, they also acknowledge no writes."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferCoordinatorNearlyFull
         # Three quarters of the limits at which batches are refused.
