@@ -357,3 +357,26 @@ async def test_it_hangs_after_a_rebuild(site, has_decision):
     await site.json(f"aquifer transactions abort {producer.producer_id}")
     await site.produce("t", [b"plain"])
     assert await site.visible() == [b"plain"]
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("verb", ["abort", "commit"])
+async def test_it_can_be_ended_in_the_trash_where_it_keeps_wal_files(site, verb):
+    topic_id, producer = await site.add_topic("coordinated"), await site.producer()
+    await producer.send("t", b"open")
+    await site.trash()
+    await site.stop_all()
+    await site.lose_database()
+    await site.json(REBUILD)
+    await site.start(1)
+    await site.add_topic("coordinated")  # Its name is taken, and the marker must not go there.
+
+    [finding] = await site.until_errors("transaction_hanging")
+    assert "t-0 in the trash" in finding["cause"]
+    await site.json(f"aquifer transactions {verb} {producer.producer_id}")
+
+    await site.until_errors()
+    await site.trash()
+    await site.restore(topic_id)
+    await site.produce("t", [b"plain"])
+    assert await site.visible() == [b"open"] * (verb == "commit") + [b"plain"]

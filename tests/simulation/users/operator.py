@@ -161,12 +161,12 @@ class Operator:
     def _decide(self, finding, where):
         """Asks the application whether it wanted to commit or to abort a hanging transaction."""
         offset = int(re.search(r"at offset (\d+)", finding["cause"])[1])
-        place = True, where["partition"], offset
+        place, is_in_trash = (True, where["partition"], offset), "in the trash" in finding["cause"]
         found = [
             (life, each)
             for life in self._site.lives
             for log in life.logs
-            if log.is_live and log.name == where["topic"]
+            if log.topic and log.name == where["topic"] and log.is_live is not is_in_trash
             for each in log.records
             if (each.is_transactional, each.partition, each.offset) == place
         ]

@@ -21,7 +21,7 @@ from aquifer_broker.log.diskless.records import WalRecords
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.replica import Replica
-from aquifer_broker.transactions.hanging import HangingTransactions
+from aquifer_broker.transactions.hanging import HangingTransactions, OpenTransaction
 
 _PAGE: Final = 500
 _LOADING_S: Final = 3.0
@@ -116,21 +116,32 @@ class LedPartitions:
             elif holder:
                 yield from _unreadable(holder.log)
         wanted = set(assigned) if self.hanging.found else ()
-        for where, producer_id, start_offset in sorted(self.hanging.found):
-            if where in wanted:
-                yield FindingCode.TRANSACTION_HANGING.found_in(
-                    where,
-                    f"the outcome of the transaction of producer {producer_id} at offset {start_offset} of"
-                    f" {where.topic}-{where.partition} is lost, and read_committed consumers stop there",
-                    f"run `aquifer transactions abort {producer_id}`, or `aquifer transactions commit {producer_id}`"
-                    " if its other partitions show it as committed",
-                )
+        for transaction in sorted(self.hanging.found):
+            if transaction.partition in wanted:
+                yield _hanging(transaction, "is lost, and read_committed consumers stop there")
 
     def _hidden_findings(self) -> Iterator[Finding]:
-        """Yields what tiering cannot read in the trash. No consumer would notice, and the WAL files of that time would stay."""
+        """Yields what holds up tiering in the trash. No consumer would notice, and the WAL files of that time would stay."""
         for hosted in self._partitions.tended():
             if hosted.is_leader and not hosted.log.config.presence.is_audited:
                 yield from _unreadable(hosted.log)
+        for transaction in sorted(self.hanging.found):
+            led = self._led(transaction.partition)
+            if led and not led.log.config.presence.is_audited:
+                yield _hanging(
+                    transaction, "in the trash is lost, so the cluster keeps its WAL files"
+                )
+
+
+def _hanging(transaction: OpenTransaction, effect: str) -> Finding:
+    where, producer_id, start_offset = transaction
+    return FindingCode.TRANSACTION_HANGING.found_in(
+        where,
+        f"the outcome of the transaction of producer {producer_id} at offset {start_offset} of"
+        f" {where.topic}-{where.partition} {effect}",
+        f"run `aquifer transactions abort {producer_id}`, or `aquifer transactions commit {producer_id}`"
+        " if its other partitions show it as committed",
+    )
 
 
 def _unreadable(log: Log) -> Iterator[Finding]:

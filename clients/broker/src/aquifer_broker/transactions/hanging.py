@@ -70,21 +70,19 @@ class HangingTransactions:
         return [transaction.partition for transaction in meant]
 
     async def _end(self, transaction: OpenTransaction, *, commit: bool) -> None:
-        name = transaction.partition.topic, transaction.partition.partition
-        hosted = self._partitions.get(*name)
+        hosted = self._partitions.find(transaction.partition)
         entry = hosted and hosted.log.producer(transaction.producer_id)
-        if entry and entry.txn_first_offset == transaction.start_offset:
+        if hosted and entry and entry.txn_first_offset == transaction.start_offset:
             # These epochs fence no writer.
-            producer, epoch = (
+            code = await self._markers.write_to(
+                hosted,
                 ProducerIdentity(transaction.producer_id, entry.epoch),
-                max(entry.coordinator_epoch, 0),
+                commit=commit,
+                coordinator_epoch=max(entry.coordinator_epoch, 0),
             )
-            codes = await self._markers.write(
-                producer, [name], commit=commit, coordinator_epoch=epoch
-            )
-            if codes[name]:
+            if code:
                 raise UnavailableError(
-                    f"the marker for {transaction.partition} was not written: {codes[name].name.upper()}"
+                    f"the marker for {transaction.partition} was not written: {code.name.upper()}"
                 )
 
     async def _check(self) -> None:
@@ -101,6 +99,7 @@ class HangingTransactions:
         abandoned = await self._abandoned(suspects)
         if new := abandoned - self.found:
             abandoned -= await self._restore_recorded({txn: suspects[txn] for txn in new})
+        abandoned = {txn for txn in abandoned if not _is_hidden_replica(suspects[txn])}
         abandoned -= await self._behind(abandoned - self.found)
         abandoned.intersection_update(self._open())
         for transaction in abandoned - self.found:
@@ -138,14 +137,19 @@ class HangingTransactions:
         return abandoned
 
     async def _behind(self, transactions: set[OpenTransaction]) -> set[OpenTransaction]:
-        """The transactions that cannot be judged now: in tails that cannot catch up with their journal, and in hidden topics."""
+        """The transactions that cannot be judged now, because their tails cannot catch up with their journal."""
         hosted = {txn: self._partitions.find(txn.partition) for txn in transactions}
-        hidden = {txn for txn, e in hosted.items() if e and not e.log.config.presence.owns_name}
+        hidden = {txn: e for txn, e in hosted.items() if e and not e.log.config.presence.owns_name}
         names = {
-            txn: (txn.partition.topic, txn.partition.partition) for txn in transactions - hidden
+            txn: (txn.partition.topic, txn.partition.partition)
+            for txn in transactions - hidden.keys()
         }
         behind = await self._partitions.catch_up((topic, [n]) for topic, n in names.values())
-        return hidden | {transaction for transaction, name in names.items() if name in behind}
+        are_current = await asyncio.gather(*map(_catches_up, hidden.values()))
+        unjudged = {
+            txn for txn, is_current in zip(hidden, are_current, strict=True) if not is_current
+        }
+        return unjudged | {transaction for transaction, name in names.items() if name in behind}
 
     async def _restore_recorded(
         self, abandoned: Mapping[OpenTransaction, Partition]
@@ -214,6 +218,19 @@ class HangingTransactions:
             for partition in held_back
             for producer_id, first_offset in partition.log.open_transactions()
         }
+
+
+def _is_hidden_replica(partition: Partition) -> bool:
+    """Such a partition gets the markers that it has missed only when its topic is restored."""
+    return isinstance(partition, Replica) and not partition.log.config.presence.owns_name
+
+
+async def _catches_up(partition: Partition) -> bool:
+    try:
+        await partition.log.catch_up()
+    except UnavailableError:
+        return False
+    return True
 
 
 def is_held_back(partition: Partition) -> bool:

@@ -103,14 +103,25 @@ class MarkerWriter:
         coordinator_epoch: int,
     ) -> dict[tuple[str, int], ErrorCode]:
         """Serves Kafka's WriteTxnMarkers, which does not say whether the end of the transaction bumped the epoch."""
-        request = MarkerRequest(
-            producer=producer,
-            commit=commit,
-            coordinator_epoch=coordinator_epoch,
-            batch_epoch=producer.epoch - 1,
-            partitions=dict.fromkeys(partitions),
-        )
+        request = _of_either_protocol(producer, partitions, commit, coordinator_epoch)
         return {name: result.code for name, result in (await self.end(request)).items()}
+
+    async def write_to(
+        self,
+        partition: Partition,
+        producer: ProducerIdentity,
+        *,
+        commit: bool,
+        coordinator_epoch: int,
+    ) -> ErrorCode:
+        """As `write`, for one hosted partition. A coordinated one may be in the trash."""
+        where = partition.topic_id_partition
+        name = where.topic, where.partition
+        request = _of_either_protocol(producer, [name], commit, coordinator_epoch)
+        if self.coordinated and not partition.log.config.presence.owns_name:
+            ended = await self.coordinated.end_in_deleted(request, [where])
+            return ended[where].code if ended else ErrorCode.unknown_topic_or_partition
+        return (await self.end(request))[name].code
 
     async def receive(self, sender: int, payload: memoryview) -> bytes:
         """Handles WRITE_MARKERS."""
@@ -341,6 +352,22 @@ class MarkerSender:
             )
         except UnavailableError:
             return {}
+
+
+def _of_either_protocol(
+    producer: ProducerIdentity,
+    partitions: Iterable[PartitionName],
+    commit: bool,
+    coordinator_epoch: int,
+) -> MarkerRequest:
+    """Returns a request that fits a transaction whether or not its end has bumped the producer's epoch."""
+    return MarkerRequest(
+        producer=producer,
+        commit=commit,
+        coordinator_epoch=coordinator_epoch,
+        batch_epoch=producer.epoch - 1,
+        partitions=dict.fromkeys(partitions),
+    )
 
 
 def _request(state: Transaction, partitions: Mapping[PartitionName, Ended | None]) -> MarkerRequest:
