@@ -569,10 +569,13 @@ def acceptance_confirmed(records: Iterable[Record]) -> None:
         record.accepted_s, record.excused.may_be_redelivered = calm.now_s, False
 
 
-def loss_accepted(log: Log, survey: Survey) -> None:
-    """Notes `aquifer scrub --accept-loss`, which must not give up a record that is still on the disks of all its replicas."""
+def loss_accepted(log: Log, survey: Survey, numbers: Sequence[int] = ()) -> None:
+    """Notes `aquifer scrub --accept-loss` for some partitions, or for all. It must not give up a record that is still on the disks of all its replicas."""
     partitions = log.topic.partitions if log.topic and log.is_live else ()
     replicas = {each.partition_index: len(each.replica_nodes) for each in partitions}
+    replicas = {
+        number: count for number, count in replicas.items() if number in (numbers or replicas)
+    }
     for record, copies in survey(log).items():
         if sum(each.medium is Medium.DISK for each in copies) == replicas.get(record.partition):
             record.excused.lost_copies = frozenset()

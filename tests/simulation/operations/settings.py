@@ -187,7 +187,7 @@ async def heal(life):
 @side_operation
 async def accept_loss(life):
     """The operator gives up what is lost, without trying to heal it first."""
-    await life.site.operator.run([["scrub", "--accept-loss", life.name, "0"]])
+    await life.site.operator.run([["scrub", "--accept-loss", life.name]])
     return True
 
 

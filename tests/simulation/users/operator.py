@@ -144,7 +144,7 @@ class Operator:
         logs = [log for log in self._site.logs if log.name == name]
         numbers = [int(each) for each in named if each.isdigit()]
         for log in logs:
-            excuses.loss_accepted(log, self._site.places.survey)
+            excuses.loss_accepted(log, self._site.places.survey, numbers)
         for number in numbers or {each.partition for log in logs for each in log.records}:
             self.noticed_s[name, number] = world.now_s
 
