@@ -3,6 +3,7 @@
 coverage.py watches that code through `sys.monitoring`, which stops reporting a branch once it has been taken.
 """
 
+import ast
 import importlib.util
 import json
 from contextlib import contextmanager
@@ -12,22 +13,26 @@ from typing import NamedTuple
 
 import coverage
 
-from simulation.dangerous import MODULES, UNREACHED
+from simulation.dangerous import FAILURES_ONLY, MODULES, UNREACHED
 
 
 class Gap(NamedTuple):
-    """What no run has executed of a function. `place` is `MODULE:FUNCTION`, and a branch is a pair of lines."""
+    """What no run has executed of a function. `place` is `MODULE:FUNCTION`, and a branch is a pair of lines.
+
+    It `is_failure` if all of that raises an error or handles one.
+    """
 
     place: str
     is_called: bool
     lines: list[int]
     branches: list[list[int]]
+    is_failure: bool
 
     @property
     def reason(self):
         """Says why the simulation does not get there, if that is known."""
         reasons = (why for why, places in UNREACHED.items() if _matches(self.place, places))
-        return next(reasons, None)
+        return FAILURES_ONLY if self.is_failure else next(reasons, None)
 
     def __str__(self):
         # A branch to a line that never ran says nothing new. A negative line leaves the function.
@@ -73,6 +78,17 @@ def measuring(file):
     measurement.save()
 
 
+def _failing_lines(source):
+    """Returns the lines that handle an exception, raise one, or are in a branch that ends by raising one."""
+    blocks = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ExceptHandler | ast.Raise):
+            blocks.append([node])
+        elif isinstance(node, ast.If):
+            blocks += (e for e in (node.body, node.orelse) if e and isinstance(e[-1], ast.Raise))
+    return {line for block in blocks for line in range(block[0].lineno, block[-1].end_lineno + 1)}
+
+
 def gaps(folder):
     """Returns the gaps that the files of `measuring` in a folder have in common."""
     measurement, modules, report = _coverage(None), files(), folder / "report.json"
@@ -80,12 +96,17 @@ def gaps(folder):
     measurement.json_report(list(modules), outfile=str(report))
     measurement.get_data().close(force=True)
     measured = json.loads(report.read_text())["files"]
+    failing = {path: _failing_lines(Path(path).read_text()) for path in measured}
     return [
         Gap(
             f"{modules[str(Path(path).absolute())]}:{name}",
             bool(function["executed_lines"]),
             function["missing_lines"],
             function["missing_branches"],
+            bool(function["executed_lines"])
+            and failing[path].issuperset(
+                [*function["missing_lines"], *(end for _, end in function["missing_branches"])]
+            ),
         )
         for path, file in measured.items()
         for name, function in file["functions"].items()
@@ -96,7 +117,7 @@ def gaps(folder):
 
 def listing(found):
     """Yields the lines that show the gaps: those with a reason under it, and then the others."""
-    for reason in (*UNREACHED, None):
+    for reason in (FAILURES_ONLY, *UNREACHED, None):
         if alike := [each for each in found if each.reason == reason]:
             yield reason or "No reason is known for these."
             yield from (f"  {each}" for each in alike)

@@ -43,6 +43,16 @@ class Places:
         """The keys of the whole segments outside the trash that have a record."""
         return [key for key in self.objects(token) if self._manifest(key)]
 
+    def is_unfinished(self, log, key):
+        """Whether an object belongs to a whole segment that metadata does not list as finished."""
+        spare = (
+            e
+            for found in self.survey(log).values()
+            for e in found
+            if e.medium is Medium.SPARE_SEGMENT
+        )
+        return any(segment_id(each.place) == segment_id(key) for each in spare)
+
     def is_merged(self, token):
         return any(_REWRITTEN.search(self._manifest(key)) for key in self.segments(token))
 

@@ -95,7 +95,10 @@ def lose_segment(life):
     places = life.site.places
     keys = sorted({key for each in life.log.readable() for key in places.segments(each.token)})
     if keys:
-        life.site.lose_object(world.chance.choice(keys))
+        key = world.chance.choice(keys)
+        if places.is_unfinished(life.log, key):
+            excuses.kafka_may_not_tier(life.log)  # The loss fails the copy, as an outage would.
+        life.site.lose_object(key)
     return bool(keys)
 
 

@@ -38,6 +38,20 @@ def test_every_measured_module_and_every_place_with_a_reason_exists():
     assert [each for each in patterns if not matching(places, each)] == []
 
 
+def test_only_lines_that_raise_or_handle_an_error_count_as_failing():
+    source = """\
+if refused:
+    log()
+    raise Refusal
+else:
+    try:
+        work()
+    except Outage:
+        retry()
+"""
+    assert branches._failing_lines(source) == {2, 3, 7, 8}
+
+
 def test_a_gap_is_what_none_of_the_runs_has_executed(tmp_path, monkeypatch):
     def missing_after(offset):
         command = sys.executable, "-c", _MEASURE, tmp_path / f"{offset}.branches", str(offset)
