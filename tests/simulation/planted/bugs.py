@@ -294,7 +294,7 @@ BUGS = (
         old="if len(last.promoted) == len(self._topics):",
         new="if last.done:",
         rule=3,
-        scenario="stateless/linked/-,-,stop_storage,promote",
+        scenario="stateless+durable/linked/-,-,stop_storage,promote",
     ),
     Bug(
         name="restore-overlooks-lost-segment",
@@ -429,7 +429,7 @@ BUGS = (
         old="node_id in self.partition.info.adding_replicas",
         new="False",
         rule=1,
-        scenario="disks/single_replica+single_replica+single_replica+single_replica/minutes_pass,move_replicas,cut_all_power",
+        scenario=f"disks/{'+'.join(['single_replica'] * 10)}/minutes_pass,move_replicas,cut_all_power",
     ),
     Bug(
         name="accept-loss-ignores-brokers",
@@ -483,7 +483,7 @@ BUGS = (
         old="        if await self.is_exposed():",
         new="        if not await self.is_exposed():",
         rule=2,
-        scenario="disks/in_wal_files/lose_all_after_rewind_group_in_in_wal_files",
+        scenario="disks/in_wal_files/lengthen_retention,lose_all_after_rewind_group_in_in_wal_files",
     ),
     Bug(
         name="deletion-is-not-saved",

@@ -22,7 +22,7 @@ _REMOVE_OR_PROTECT: Final = frozenset(
 """These always wait, because a lost region takes a standby with it."""
 _ADD_TOPICS: Final = frozenset({"CreateTopics", "CreatePartitions"})
 _OTHER_CHANGES: Final = frozenset(
-    {"AlterClientQuotas", "RemoveBroker", "ResetShareStates", "PutLink", "PromoteLink"}
+    {"AlterClientQuotas", "RemoveBroker", "ResetShareStates", "PutLink"}
 )
 _RESPONSE_S: Final = 0.5
 
@@ -78,6 +78,11 @@ class AwaitingGuard:
             return False
         if name == "PutGroupState":
             return not request.version and await self._manifests.is_exposed()
+        if name == "PromoteLink":
+            # A poll changes nothing until the topics are sealed, and they become writable only after a manifest.
+            return (
+                bool(response.promoted) and not response.done and await self._manifests.is_exposed()
+            )
         if name in _ADD_TOPICS:
             # Applications that create their topics at every start must not fail in an outage of the store.
             has_added = any(not result.error_reason for result in response.results)
