@@ -429,7 +429,7 @@ BUGS = (
         old="node_id in self.partition.info.adding_replicas",
         new="False",
         rule=1,
-        scenario=f"disks/{'+'.join(['single_replica'] * 10)}/minutes_pass,move_replicas,cut_all_power",
+        scenario=f"disks/{'+'.join(['single_replica'] * 6)}/minutes_pass,move_replicas,cut_all_power",
     ),
     Bug(
         name="accept-loss-ignores-brokers",
