@@ -39,8 +39,10 @@ class AwaitedManifestWriter:
         manifests: ClusterManifests,
         mirrors: JournalMirrors,
         require_identity: Callable[[], Awaitable[None]],
+        is_ready: Callable[[], bool],
     ) -> None:
-        """`require_identity` raises unless the store may be changed."""
+        """`require_identity` raises unless the store may be changed. A replica that is not ready gives its turns back."""
+        self._is_ready = is_ready
         self._turns = AwaitedManifestServiceStub(metadata)
         self._metadata = metadata
         self._manifests = manifests
@@ -77,6 +79,9 @@ class AwaitedManifestWriter:
         async def mirror_objects() -> list[MirrorObject]:
             return [name async for name in self._mirrors.objects(cluster_id)]
 
+        if not self._is_ready():
+            # Another replica would otherwise have to wait until this turn has expired.
+            raise UnavailableError("this replica is not ready, and leaves the manifest to another")
         async with _deadline(_PUT_S):
             await self._require_identity()
             if not self._is_listed:

@@ -288,7 +288,9 @@ async def running_server(
             require = storage.require_identity
             for loop in (
                 *(
-                    AwaitedManifestWriter(source, manifests, mirrors, require).loops
+                    AwaitedManifestWriter(
+                        source, manifests, mirrors, require, lambda: server.ready
+                    ).loops
                     if source
                     else ()
                 ),
