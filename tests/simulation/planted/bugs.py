@@ -537,7 +537,7 @@ BUGS = (
         old="elif not all(one.is_confirmed for one in copy.partitions):",
         new="elif False:",
         rule=3,
-        scenario="sources-4",
+        scenario="stateless/linked+linked+linked+linked/cut_source_power,catch_up",
     ),
     Bug(
         name="compaction-ignores-full-disk",
