@@ -131,10 +131,10 @@ async def absence_confirmed(cluster: KafkaCluster, *, dry_run: bool) -> AsyncIte
     try:
         yield
     except InvalidRequestError:
-        nobody = {"name": secrets.token_hex(_SALT_BYTES), "mechanism": _NUMBERS[DEFAULT_MECHANISM]}
+        unused = {"name": secrets.token_hex(_SALT_BYTES), "mechanism": _NUMBERS[DEFAULT_MECHANISM]}
         if not dry_run:
             with suppress(PermissionDeniedError):
-                await _alter(cluster, "deletions", [nobody], task="confirm earlier deletions")
+                await _alter(cluster, "deletions", [unused], task="confirm earlier deletions")
         raise
 
 
