@@ -2,10 +2,15 @@
 
 import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
+from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_admin.services.sent_changes import SentChanges
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from fixtures.closed_port import CLOSED_ADDRESS
+
+UNREACHABLE = ConnectionOptions(
+    timeout_s=0.2, **dict.fromkeys(("metadata", "manager", "storage"), (CLOSED_ADDRESS,))
+)
 
 
 async def is_caveat_in_error_of(call):
@@ -16,14 +21,21 @@ async def is_caveat_in_error_of(call):
 
 async def test_errors_of_every_service_have_the_caveat_after_a_change(monkeypatch):
     monkeypatch.setattr("aquifer_rpc.channel._CONNECTED_S", 0.01)
-    addresses = dict.fromkeys(("metadata", "manager", "storage"), (CLOSED_ADDRESS,))
-    async with Session(ConnectionOptions(timeout_s=0.2, **addresses)) as session:
+    async with Session(UNREACHABLE) as session:
         alter = session.metadata.alter_topic_configs
         assert not await is_caveat_in_error_of(alter("orders", [], validate_only=True))
         # This call has one attempt, which finds no connection.
         assert not await is_caveat_in_error_of(session.metadata.delete_topics(["orders"]))
         assert await is_caveat_in_error_of(alter("orders", [], validate_only=False))
         assert await is_caveat_in_error_of(session.storage.get_capabilities())
+
+
+@pytest.mark.parametrize("dry_run", [True, False])
+async def test_a_rebuild_needs_one_unless_it_is_a_dry_run(monkeypatch, dry_run):
+    monkeypatch.setattr("aquifer_rpc.channel._CONNECTED_S", 0.01)
+    async with Session(UNREACHABLE) as session:
+        restore = session.metadata.restore_cluster(RestoreClusterRequest(dry_run=dry_run), (), 0.2)
+        assert await is_caveat_in_error_of(restore) is not dry_run
 
 
 @pytest.mark.parametrize(

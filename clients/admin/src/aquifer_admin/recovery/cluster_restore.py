@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -125,14 +125,14 @@ class ClusterRestore:
     ) -> recovery_pb2.RestoreClusterResponse:
         self.options.first_topic = first_topic
 
-        async def requests() -> AsyncIterator[recovery_pb2.RestoreClusterRequest]:
-            yield self.options
+        def parts() -> Iterator[recovery_pb2.RestoreClusterRequest]:
             for part in split_manifest(self.data):
                 yield recovery_pb2.RestoreClusterRequest(data=part)
             for hand_over in self.hand_overs:
                 yield recovery_pb2.RestoreClusterRequest(hand_over=hand_over.encode())
 
-        return await metadata.restore_cluster(requests(), max(metadata.timeout_s, _MIN_TIMEOUT_S))
+        timeout_s = max(metadata.timeout_s, _MIN_TIMEOUT_S)
+        return await metadata.restore_cluster(self.options, parts(), timeout_s)
 
 
 RecoveryState = recovery_pb2.DescribeRecoveryResponse

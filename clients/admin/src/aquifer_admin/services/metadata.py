@@ -475,14 +475,23 @@ class Metadata(Peer):
         return shards_from_pb((await self.describe_shards()).shards)
 
     async def restore_cluster(
-        self, requests: AsyncIterator[recovery_pb.RestoreClusterRequest], timeout_s: float
+        self,
+        options: recovery_pb.RestoreClusterRequest,
+        parts: Iterable[recovery_pb.RestoreClusterRequest],
+        timeout_s: float,
     ) -> recovery_pb.RestoreClusterResponse:
-        """Uploads the options of a restore, and then the parts of a manifest."""
+        """Uploads the options of a restore, and then the parts of a manifest and the hand-overs."""
+
+        async def requests() -> AsyncIterator[recovery_pb.RestoreClusterRequest]:
+            yield options
+            for part in parts:
+                yield part
+
         method = ClusterRecoveryServiceStub(self.channel).RestoreCluster
-        self.note_call(method)
+        self.note_call(method, options)
         try:
             response: recovery_pb.RestoreClusterResponse = await call_upload(
-                method, requests, deadline_s=timeout_s
+                method, requests(), deadline_s=timeout_s
             )
         except AquiferError as error:
             raise self.located(error) from error

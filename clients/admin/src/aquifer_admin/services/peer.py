@@ -120,7 +120,7 @@ class Peer:
         )
         return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
 
-    def note_call(self, method: Any, request: Any = None) -> None:
+    def note_call(self, method: Any, request: Any) -> None:
         """Notes a call that may have reached the service, so that errors can say that it may have changed something."""
         self.changes.note(method.name, request)
 

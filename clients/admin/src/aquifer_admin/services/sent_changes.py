@@ -17,7 +17,7 @@ class SentChanges:
     def __init__(self) -> None:
         self._is_any_sent = False
 
-    def note(self, method: str, request: Any = None) -> None:
+    def note(self, method: str, request: Any) -> None:
         """Notes a call that may have reached its service."""
         is_read = method.rpartition("/")[2].startswith(_ONLY_READ) or _only_looks(request)
         self._is_any_sent |= RULES.get(method, DENIED).audited and not is_read
@@ -29,6 +29,6 @@ class SentChanges:
 
 
 def _only_looks(request: Any) -> bool:
-    if isinstance(request, RunTaskRequest):
-        return request.dry_run or (request.type == TASK_TYPE_SCRUB and not request.heal)
-    return bool(getattr(request, "validate_only", False))
+    if isinstance(request, RunTaskRequest) and request.type == TASK_TYPE_SCRUB and not request.heal:
+        return True
+    return any(getattr(request, field, False) for field in ("dry_run", "validate_only"))
