@@ -16,6 +16,7 @@ from aquifer_metadata.domain.recovery import awaited
 from aquifer_metadata.servicer import awaited_manifests
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.cluster import group_offset_to_pb
+from aquifer_storage import app as storage_app
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
@@ -260,6 +261,26 @@ async def test_a_repeated_deletion_fails_until_the_bucket_has_the_first(cluster)
             await cluster.json(command)
     assert await delete_group() is ErrorCode.group_id_not_found
     assert not saved_offsets(cluster)
+
+
+@pytest.mark.wide
+async def test_a_failing_key_ring_holds_up_no_change(cluster, monkeypatch):
+    is_failing = asyncio.Event()
+
+    async def fail():
+        is_failing.set()
+        raise UnavailableError("the key service is down")
+
+    async def probes(_ring):
+        return {storage_app.KEY_RING: fail}
+
+    monkeypatch.setattr(storage_app, "_key_ring_probe", probes)
+    await cluster.restart_storage()
+    await is_failing.wait()
+
+    await cluster.json("aquifer topics alter classic --set retention.ms=-1")
+
+    assert {"retention.ms": "-1"} in [each["configs"] for each in newest(cluster)["topics"]]
 
 
 @pytest.mark.wide

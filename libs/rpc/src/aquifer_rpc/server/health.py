@@ -93,6 +93,10 @@ class Readiness:
         """Returns the overall status."""
         return self.ready and self._is_process_ready()
 
+    def has_failed(self, probe: str) -> bool:
+        """Returns whether a probe failed last time."""
+        return self._troubles.get(ENTRY_PREFIX + probe) is not None
+
     async def begin(self, service_names: Iterable[str]) -> None:
         """Announces the services as NOT_SERVING."""
         self._names = tuple(service_names)

@@ -126,6 +126,10 @@ class GrpcServer:
         """Whether every probe succeeded last time and the server is not draining."""
         return self._readiness.ready
 
+    def has_failed(self, probe: str) -> bool:
+        """Whether the probe of that name failed last time."""
+        return self._readiness.has_failed(probe)
+
     @property
     def address(self) -> str:
         """The listen address, with the port that was bound."""

@@ -39,10 +39,10 @@ class AwaitedManifestWriter:
         manifests: ClusterManifests,
         mirrors: JournalMirrors,
         require_identity: Callable[[], Awaitable[None]],
-        is_ready: Callable[[], bool],
+        is_store_down: Callable[[], bool],
     ) -> None:
-        """`require_identity` raises unless the store may be changed. A replica that is not ready gives its turns back."""
-        self._is_ready = is_ready
+        """`require_identity` raises unless the store may be changed. A replica whose store is down gives its turns back."""
+        self._is_store_down = is_store_down
         self._turns = AwaitedManifestServiceStub(metadata)
         self._metadata = metadata
         self._manifests = manifests
@@ -79,9 +79,11 @@ class AwaitedManifestWriter:
         async def mirror_objects() -> list[MirrorObject]:
             return [name async for name in self._mirrors.objects(cluster_id)]
 
-        if not self._is_ready():
+        if self._is_store_down():
             # Another replica would otherwise have to wait until this turn has expired.
-            raise UnavailableError("this replica is not ready, and leaves the manifest to another")
+            raise UnavailableError(
+                "the store is down for this replica, which leaves the manifest to another"
+            )
         async with _deadline(_PUT_S):
             await self._require_identity()
             if not self._is_listed:

@@ -289,7 +289,11 @@ async def running_server(
             for loop in (
                 *(
                     AwaitedManifestWriter(
-                        source, manifests, mirrors, require, lambda: server.ready
+                        source,
+                        manifests,
+                        mirrors,
+                        require,
+                        partial(server.has_failed, OBJECT_STORE),
                     ).loops
                     if source
                     else ()
