@@ -334,11 +334,12 @@ class UnifiedCoordinator(GroupCoordinator):
         async with self.writing(group_id):
             coordination = self._placement.coordination(group_id)
             entry = await self._cache.load(group_id)
-            if entry.group is None:
-                return ErrorCode.group_id_not_found
-            await self._cache.delete(entry)
-            await self.delete_offsets(group_id, None, coordination)
-            return ErrorCode.none
+            if entry.group is not None:
+                await self._cache.delete(entry)
+                await self.delete_offsets(group_id, None, coordination)
+                return ErrorCode.none
+        # Another request has deleted it meanwhile, and the bucket may still lack that.
+        return await super().delete(group_id)
 
     async def _delete_group(self, group_id: str) -> None:
         await self._cache.delete(await self._cache.load(group_id))
