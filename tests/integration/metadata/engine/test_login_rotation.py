@@ -2,10 +2,12 @@
 
 from uuid import uuid4
 
+import psycopg
 import pytest
 from aquifer_admin.commands.status import status
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_metadata import app
+from aquifer_metadata.adapters.postgres.engine import primary
 from aquifer_metadata.settings import DatabaseSettings, MetadataSettings
 from fixtures.metadata.standbys import sql
 from fixtures.polling import eventually
@@ -49,3 +51,21 @@ async def test_a_refused_login_is_a_finding_until_the_file_is_right(
         file.write_text("zwölf #2\r\n", encoding="utf-8-sig")
         await eventually(errors_are)
         await eventually(lambda: service.ready)
+
+
+async def test_a_refused_login_is_not_tried_again_at_once(database_dsn, monkeypatch):
+    """The server logs each attempt, and may lock the role."""
+    role = f"role_{uuid4().hex}"
+    await sql(database_dsn, f"CREATE ROLE {role} LOGIN PASSWORD 'first'")
+    parameters = conninfo_to_dict(database_dsn) | {"user": role, "password": "second"}
+    connector = primary.Connector(parameters)
+    monkeypatch.setattr(primary, "_REFUSAL_HOLDS_S", 3600)
+    await connector.try_login()
+    await sql(database_dsn, f"ALTER ROLE {role} PASSWORD 'second'")
+
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        await connector.connect()
+
+    monkeypatch.setattr(primary, "_REFUSAL_HOLDS_S", 0)
+    await connector.try_login()
+    assert connector.login_refusal() is None
