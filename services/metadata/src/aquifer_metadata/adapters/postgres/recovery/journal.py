@@ -28,6 +28,7 @@ from aquifer_metadata.adapters.postgres.journal.new_logs import start_shards
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import StoredDecision
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
+from aquifer_metadata.adapters.postgres.recovery.repeats import Epochs
 from aquifer_metadata.domain.recovery.ports import JournalPart, KnownLog
 
 _SHARD: Final = tables.journal_shard.c
@@ -55,12 +56,13 @@ def known_logs(
     stored: ClusterManifest | None,
     gaps: Mapping[uuid.UUID, Sequence[Gap]],
     decisions: Iterable[StoredDecision],
+    epochs: Epochs,
     *,
     in_trash: bool = False,
 ) -> list[KnownLog]:
     """Returns the coordinated partitions to restore: those of the existing topics, or those in the trash.
 
-    Their offsets come from the stored manifest, as the database may hold an earlier attempt.
+    Their offsets come from the stored manifest, as the database may hold an earlier attempt. So do the leader `epochs`, if given.
     """
     topics = stored.topics if stored else ()
     written = {(t.topic_id, info.partition): info for t in topics for info in t.partitions}
@@ -89,7 +91,9 @@ def known_logs(
                 KnownLog(
                     topic_id=topic_id,
                     partition=partition.partition,
-                    leader_epoch=partition.leader_epoch,
+                    leader_epoch=epochs.get(
+                        (topic.topic_id, partition.partition), partition.leader_epoch
+                    ),
                     log_start_offset=max(start or 0 for start in starts),
                     end_offset=old.end_offset if old else 0,
                     timestamp_type=topic.configs.get("message.timestamp.type", "").strip(),

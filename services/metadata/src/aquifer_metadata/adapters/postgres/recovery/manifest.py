@@ -9,7 +9,7 @@ import gzip
 import io
 import uuid
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Any, Final
 
@@ -231,6 +231,13 @@ class ClusterManifest(_Header):
         """The deleted topics that do not exist again. Stored by 0.4.0: the row of a restored topic."""
         existing = {topic.topic_id for topic in self.topics}
         return [kept for kept in self.deleted_topics if kept.topic_id not in existing]
+
+    def replace_positions(
+        self, offsets: Iterable[dict[str, Any]], shares: Iterable[dict[str, Any]]
+    ) -> None:
+        """Sets the group offsets and share states from their JSON form."""
+        self.group_offsets = list(map(_GroupOffset.model_validate, offsets))
+        self.share_states = list(map(_ShareState.model_validate, shares))
 
 
 COPIED_TABLES: Final[Mapping[str, Table]] = {

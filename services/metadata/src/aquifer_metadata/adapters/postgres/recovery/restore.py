@@ -43,6 +43,7 @@ from aquifer_metadata.adapters.postgres.recovery.manifest import (
     ClusterManifest,
     read_manifest,
 )
+from aquifer_metadata.adapters.postgres.recovery.repeats import POSITION_TABLES, undo_rewinds
 from aquifer_metadata.adapters.postgres.recovery.state import (
     RecoveryState,
     load_state,
@@ -91,6 +92,7 @@ async def restore(
             f" {newest.cluster_id} into an empty database, or use --segments-only",
             reason=ErrorReason.NOT_READY,
         )
+    epochs = await undo_rewinds(connection, current, stored) if newest is current and stored else {}
     sealed = apply_hand_overs(newest, options.hand_overs)
     gaps = _gaps(stored, current)
     decisions = [*current.decisions, *(stored.decisions if stored else ())]
@@ -117,18 +119,17 @@ async def restore(
             for topic in newest.topics
             if "retention.ms" in topic.configs
         },
-        known_logs=known_logs(newest, stored, gaps, decisions),
+        known_logs=known_logs(newest, stored, gaps, decisions, epochs),
         excluded_topic_ids=[str(from_uuid(topic_id)) for topic_id in excluded],
         trashed_topics={str(from_uuid(kept.topic_id)): kept.name for kept in newest.trash},
-        trashed_logs=known_logs(newest, stored, gaps, decisions, in_trash=True),
+        trashed_logs=known_logs(newest, stored, gaps, decisions, epochs, in_trash=True),
     )
     if options.dry_run or (unknown and not (result.brokers or options.restores_journal)):
         return result
     await _check_may_restore(connection, result, options)
     # Hidden topics are saved in any case, because all partitions are replaced.
-    await _copy_tables(
-        connection, newest, ["deleted_topics"] if newest is current else COPIED_TABLES
-    )
+    changed = POSITION_TABLES if epochs else ["deleted_topics"]
+    await _copy_tables(connection, newest, changed if newest is current else COPIED_TABLES)
     if newest is current and stored is not None and await has_unmarked_offsets(connection):
         await _copy_tables(connection, stored, ["group_offsets"])
     await hold_trash(connection, newest)
@@ -138,17 +139,7 @@ async def restore(
     unproven = list(map(to_uuid, options.unproven_topic_ids))
     erased = await resume_erasures(connection, newest.erased_topics, spared=set(unproven))
     await _restore_bounds(connection, newest)
-    defaults = [
-        asdict(ClusterDefault(key=key, value=value))
-        for key, value in sorted(newest.defaults.items())
-    ]
-    # Stored by 0.4.0: a manifest without this time.
-    own_ms = current.forgotten_ms if current.cluster_id == newest.cluster_id else 0
-    await connection.execute(
-        update(tables.cluster).values(
-            defaults=defaults, forgotten_ms=max(own_ms, newest.forgotten_ms)
-        )
-    )
+    await _restore_cluster_row(connection, current, newest)
     await connection.execute(delete(tables.offset_gap))
     for topic_id, of_topic in gaps.items():
         await record_gaps(connection, topic_id, of_topic)
@@ -273,6 +264,22 @@ async def _copy_tables(
         await connection.execute(delete(COPIED_TABLES[name]))
         if rows:
             await connection.execute(insert(COPIED_TABLES[name]), rows)
+
+
+async def _restore_cluster_row(
+    connection: AsyncConnection, current: ClusterManifest, newest: ClusterManifest
+) -> None:
+    defaults = [
+        asdict(ClusterDefault(key=key, value=value))
+        for key, value in sorted(newest.defaults.items())
+    ]
+    # Stored by 0.4.0: a manifest without this time.
+    own_ms = current.forgotten_ms if current.cluster_id == newest.cluster_id else 0
+    await connection.execute(
+        update(tables.cluster).values(
+            defaults=defaults, forgotten_ms=max(own_ms, newest.forgotten_ms)
+        )
+    )
 
 
 async def _suspend_access(
