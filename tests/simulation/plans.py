@@ -8,6 +8,7 @@ from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
 from simulation.families import (
     acknowledgements,
+    arrivals,
     clocks,
     compactions,
     kafka,
@@ -303,6 +304,7 @@ _ENUMERATION = {
     "safeguards": safeguards.plans,
     "promotions": promotions.plans,
     "acknowledgements": acknowledgements.plans,
+    "arrivals": arrivals.plans,
     "sources": sources.plans,
     "shards": shards.plans,
     "compactions": compactions.plans,
@@ -341,6 +343,7 @@ def combinations():
     return [
         "a promise was read",
         leftovers.SWEPT,
+        arrivals.DAMAGE_REPORTED,
         shards.SPANS_SHARDS,
         compactions.REFUSED_COMPACTION,
         compactions.REFUSED_REWRITE,

@@ -97,8 +97,8 @@ async def _read_one(life):
     )
 
 
-def _tier(segments):
-    async def tier(life):
+def tier(segments):
+    async def step(life):
         await settings.alter_by_request(life, _ROLLS_AT_ONCE)
         for number in range(segments):
             if number:
@@ -109,7 +109,7 @@ def _tier(segments):
                 await asyncio.sleep(0.25)
         await settings.alter_by_request(life, {"segment.ms": TIERED["segment.ms"]})
 
-    return tier
+    return step
 
 
 async def _write_more(life):
@@ -206,16 +206,16 @@ STATES = {
     "compacted_on_disks": State(
         COMPACTED, "live, disks, replicas, compacted", (records.erase_key,)
     ),
-    "tiered": State(TIERED, f"{_BUCKET}, disks, replicas, tiered, segments", (_tier(2),)),
+    "tiered": State(TIERED, f"{_BUCKET}, disks, replicas, tiered, segments", (tier(2),)),
     "leader_based": State(
         {"diskless.enable": "true", "diskless.mode": "leader"}, f"{_BUCKET}, disks, replicas"
     ),
     "in_wal_files": State(COORDINATED, _BUCKET),
     "in_many_wal_files": State(COORDINATED, _BUCKET, (_write_one_by_one,)),
-    "rolled": State(COORDINATED | _TWO_HOURS, f"{_BUCKET}, segments", (_tier(1),)),
-    "merged": State(COORDINATED, f"{_BUCKET}, segments", (_tier(FAN_IN), _await_merge)),
+    "rolled": State(COORDINATED | _TWO_HOURS, f"{_BUCKET}, segments", (tier(1),)),
+    "merged": State(COORDINATED, f"{_BUCKET}, segments", (tier(FAN_IN), _await_merge)),
     "compacted": State(
-        COORDINATED | COMPACTED, f"{_BUCKET}, compacted, segments", (_tier(1), records.erase_key)
+        COORDINATED | COMPACTED, f"{_BUCKET}, compacted, segments", (tier(1), records.erase_key)
     ),
     "converting": State(
         TIERED, f"{_BUCKET}, disks, replicas, converting, transaction", (_hold_conversion,)
@@ -224,17 +224,17 @@ STATES = {
     "tiered_in_transaction": State(
         TIERED,
         f"{_BUCKET}, disks, replicas, tiered, transaction, segments",
-        (_tier(1), records.begin_transaction),
+        (tier(1), records.begin_transaction),
     ),
     "with_running_group": State(COORDINATED, _BUCKET, (_run_application,)),
     "linked": State({}, "link, linked", (_await_copy,)),
     "promoted": State({}, "link, promoted", (_await_copy, _promote)),
     "deleted_segments": State(
-        TIERED, f"{_BUCKET}, disks, replicas, deleted segments", (_tier(2), _delete_segments)
+        TIERED, f"{_BUCKET}, disks, replicas, deleted segments", (tier(2), _delete_segments)
     ),
     "deleted_in_wal_files": State(COORDINATED, "trash", (_run_application, _delete_topic)),
     "deleted_tiered": State(
-        TIERED | _TWO_HOURS, "trash, disks", (_tier(1), _run_application, _delete_topic)
+        TIERED | _TWO_HOURS, "trash, disks", (tier(1), _run_application, _delete_topic)
     ),
     "deleted_classic": State({}, "trash, disks", (_write_more, _run_application, _delete_topic)),
     "deleted_single_replica": State(

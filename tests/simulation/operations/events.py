@@ -200,8 +200,13 @@ async def lose_region(site):
     await rebuild(site, cluster.empty_database, is_bucket_behind=True)
 
 
-async def rebuild(site, replace_database, *options, then=None, is_bucket_behind=False):
-    """Follows "Restore a lost or outdated database", up to the step that resumes expiration."""
+async def rebuild(site, replace_database, *options, then=None, first=None, is_bucket_behind=False):
+    """Follows "Restore a lost or outdated database", up to the step that resumes expiration.
+
+    Args:
+        then: Follows the loss, while the cluster still runs.
+        first: Precedes the command, once the services have started.
+    """
     cluster, lost_s = site.cluster, min(site.impaired_s, time.time())
     site.is_rebuilding = True
     site.circumstances.add("the database was rebuilt")
@@ -215,6 +220,8 @@ async def rebuild(site, replace_database, *options, then=None, is_bucket_behind=
     cluster.kill("metadata", "storage")
     await cluster.start("metadata")
     await cluster.start("storage")
+    if first:
+        await first()
     manifest = site.places.cluster_manifest()
     await site.insist("metadata", "rebuild", "--apply", *options, patience_s=120)
     site.database_lost(lost_s, manifest, is_bucket_behind=is_bucket_behind)

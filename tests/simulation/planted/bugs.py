@@ -548,4 +548,22 @@ BUGS = (
         rule=1,
         scenario="disks/compacted_on_disks+compacted_on_disks/erase_key,fill_disk_briefly_at_compaction_write_4,hours_pass",
     ),
+    Bug(
+        name="repeat-keeps-rewinds",
+        description="A repeated rebuild leaves groups where an attempt with fewer objects has moved them back.",
+        module="aquifer_metadata.adapters.postgres.recovery.repeats",
+        old="stored[position] <= row[position]",
+        new="stored[position] >= row[position]",
+        rule=2,
+        scenario="disks/with_running_group+with_running_group+with_running_group/delete_topic,rebuild_with_late_mirror",
+    ),
+    Bug(
+        name="rebuild-leaves-holes",
+        description="A rebuild does not look for the batches of lost mirror objects among the WAL files.",
+        module="aquifer_admin.recovery.journal.log_sources",
+        old="self.passed() if holes else []",
+        new="[]",
+        rule=1,
+        scenario="disks/in_wal_files+in_wal_files/lose_rounds",
+    ),
 )

@@ -31,6 +31,10 @@ class Application:
             self._positions = None
         return failure
 
+    def restart(self):
+        """It goes on from its group's offsets."""
+        self._positions = None
+
     async def end_transaction(self):
         if self._is_in_transaction:
             await self._producer.start()
