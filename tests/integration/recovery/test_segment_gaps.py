@@ -2,6 +2,7 @@
 
 import builders
 import pytest
+from aquifer_admin.recovery.journal import stand_ins
 from aquifer_core.formats.batches.record_batch import patch_max_timestamp_and_type
 from aquifer_core.journal.entries import batch_of
 from aquifer_core.journal.placeholder import coordinates_of
@@ -137,20 +138,74 @@ async def test_a_deleted_batch_does_not_return(cluster, lost):
     assert coordinates_of(batch_of(entries[0])) not in stored
 
 
-@pytest.mark.parametrize("missing", [1, 2])
-async def test_the_gap_waits_for_a_wal_file(cluster, lost, missing):
-    entries = await written(lost, *of_producer(3))
-    await leave(lost, entries, segments=[range(1), range(2, 3)], mirrored={0})
-    path = lost.wal_file(coordinates_of(batch_of(entries[missing])).file)
+def remove_file(lost, entry):
+    """Returns a function that puts the WAL file of an entry back."""
+    path = lost.wal_file(coordinates_of(batch_of(entry)).file)
     late = path.read_bytes()
     path.unlink()
+    return lambda: path.write_bytes(late)
+
+
+async def test_the_gap_waits_for_its_wal_file(cluster, lost):
+    entries = await written(lost, *of_producer(3))
+    await leave(lost, entries, segments=[range(1), range(2, 3)], mirrored={0})
+    arrive = remove_file(lost, entries[1])
 
     row = await rebuilt(cluster, exit_code=1)
     assert (row["untiered_from"], len(row["gaps"])) == (3, 1)
+    assert len(await lost.wal.scan()) == 2
 
-    path.write_bytes(late)
+    arrive()
     await cluster.json(APPLY)
     assert await cluster.entries(T) == entries[1:]
+
+
+@pytest.mark.parametrize("mirrored", [{0, 1}, {0, 1, 2, 3, 4, 5, 6}], ids=["in a hole", "mirrored"])
+async def test_a_later_segment_supplies_the_batches_whose_wal_files_are_missing(
+    cluster, lost, mirrored
+):
+    plain = [client_batch(keys=[key]) for key in (b"a", b"b")]
+    entries = await written(lost, *of_producer(3), *plain, *transaction(1), commit)
+    entries[4] = with_append_time(entries[4])
+    await leave(lost, entries, segments=[range(1), range(2, 7)], mirrored=mirrored)
+    expected = await lost.materialised(entries[1:])
+    for number in (2, 4, 5):
+        remove_file(lost, entries[number])
+    before = await lost.wal.scan()
+    await cluster.json("aquifer metadata rebuild")
+    assert await lost.wal.scan() == before
+
+    for loses_database in (False, True, False):
+        row = await rebuilt(cluster)
+        assert (row["untiered_from"], row["next_offset"], row["gaps"]) == (1, 7, [])
+        assert await lost.materialised(await cluster.entries(T)) == expected
+        if loses_database:
+            await cluster.lose_database()
+
+
+async def test_a_repeat_does_not_append_the_batches_that_a_segment_has_supplied(cluster, lost):
+    entries = await written(lost, *(client_batch(keys=[b"%d" % each]) for each in range(4)))
+    await leave(lost, entries, segments=[range(1), range(2, 3)], mirrored={0, 1, 2, 3})
+    remove_file(lost, entries[2])
+    arrive = remove_file(lost, entries[3])
+    assert (await rebuilt(cluster, exit_code=1))["untiered_from"] == 1
+
+    arrive()
+    await lost.tiered_as(T, entries[1:2])
+
+    assert (await rebuilt(cluster))["next_offset"] == 4
+
+
+async def test_a_gap_stays_if_the_later_segments_would_have_to_supply_too_much(
+    cluster, lost, monkeypatch
+):
+    entries = await written(lost, *of_producer(3))
+    await leave(lost, entries, segments=[range(1), range(2, 3)], mirrored={0, 1, 2})
+    remove_file(lost, entries[2])
+    monkeypatch.setattr(stand_ins, "MAX_BYTES", 10)
+
+    assert len((await rebuilt(cluster, exit_code=1))["gaps"]) == 1
+    assert len(await lost.wal.scan()) == 2
 
 
 @pytest.mark.parametrize("end", [4, 5], ids=["in the mirror", "in the later segment"])
@@ -158,7 +213,7 @@ async def test_a_commit_is_never_turned_into_an_abort(cluster, lost, end):
     begun, continued = transaction(2)
     entries = await written(lost, begun, *of_producer(2), continued, commit)
     await leave(lost, entries, segments=[range(1), range(3, end)], mirrored={0, 4})
-    lost.wal_file(coordinates_of(batch_of(entries[1])).file).unlink()
+    remove_file(lost, entries[1])
 
     assert (await rebuilt(cluster, exit_code=1))["untiered_from"] == end
     assert await cluster.entries(T) == entries[end:]
@@ -179,7 +234,7 @@ async def test_a_late_segment_is_kept_although_another_spans_its_gap(cluster, lo
 async def test_a_part_of_the_gap_returns(cluster, lost):
     entries = await written(lost, *of_producer(4))
     await leave(lost, entries, segments=[range(1), range(3, 4)], mirrored={0})
-    lost.wal_file(coordinates_of(batch_of(entries[1])).file).unlink()
+    remove_file(lost, entries[1])
 
     assert len((await rebuilt(cluster, exit_code=1))["gaps"]) == 1
     assert await cluster.entries(T) == entries[2:]

@@ -10,6 +10,7 @@ from simulation.life import Life, for_each
 from simulation.machine.world import world
 from simulation.operations import events
 from simulation.operations.registry import side_event, side_operation
+from simulation.places import tokens_in
 from simulation.plan import Plan
 
 DAMAGE_REPORTED = "a rebuild reports damage, and is repeated"
@@ -84,17 +85,44 @@ async def _rebuild_early(site, *, pattern, is_corrupt):
             life.application.restart()
 
 
+def _first_segments(objects):
+    """Returns the keys of the first segment of each partition that has several."""
+    starts = defaultdict(set)
+    for found in filter(None, map(_SEGMENT.match, objects)):
+        starts[found[1]].add(found[0])
+    firsts = tuple(min(each) for each in starts.values() if len(each) > 1)
+    return [key for key in sorted(objects) if key.startswith(firsts)]
+
+
+@side_event
+async def lose_one_copy_of_each(site):
+    """Earlier records keep only their WAL files, and later ones only their segments."""
+    cluster, objects = site.cluster, site.cluster.bucket.objects
+    await site.operations_done()
+    cluster.kill(*cluster.names)
+    lives = [each for each in site.lives if each.history[:2] == ["in_wal_files", "tier_more"]]
+    names = tuple(f"{each.name}-" for each in lives)
+    for key in _first_segments(objects):
+        if key.startswith(names):
+            del objects[key]
+    records = (record for life in lives for record in life.log.records)
+    tiered = {each.token for each in records if site.places.segments(each.token)}
+    held = {key: tokens_in(objects[key][0]) for key in sorted(objects) if key.startswith("wal/")}
+    lost = [key for key, tokens in held.items() if tokens and tokens <= tiered]
+    assert lost, "every WAL file has a record that needs it"
+    for key in lost:
+        world.note(f"{key} is lost")
+        del objects[key]
+    await events.rebuild(site, cluster.empty_database)
+
+
 @side_event
 async def heal_late_segments(site):
     """The first of each partition's several segments arrives only once brokers have started."""
     cluster, objects = site.cluster, site.cluster.bucket.objects
     await site.operations_done()
     cluster.kill(*cluster.names)
-    starts = defaultdict(set)
-    for found in filter(None, map(_SEGMENT.match, objects)):
-        starts[found[1]].add(found[0])
-    firsts = tuple(min(each) for each in starts.values() if len(each) > 1)
-    late = {key: objects.pop(key) for key in sorted(objects) if key.startswith(firsts)}
+    late = {key: objects.pop(key) for key in _first_segments(objects)}
     world.note(f"these are late: {sorted(late)}")
     await events.rebuild(site, cluster.empty_database)
     objects.update(late)
@@ -114,7 +142,7 @@ async def lose_rounds(site):
     await events.rebuild(site, site.cluster.empty_database)
 
 
-_EVENTS = ["lose_rounds", "heal_late_segments"]
+_EVENTS = ["lose_rounds", "lose_one_copy_of_each", "heal_late_segments"]
 for _kind, _pattern in _KINDS.items():
     for _state in ("late", "corrupt"):
         _EVENTS.append(_name := f"rebuild_with_{_state}_{_kind}")

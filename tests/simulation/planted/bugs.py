@@ -566,4 +566,13 @@ BUGS = (
         rule=1,
         scenario="disks/in_wal_files+in_wal_files/lose_rounds",
     ),
+    Bug(
+        name="rebuild-omits-stand-ins",
+        description="A rebuild lets the journal name WAL files that it was to make of a segment, and does not write them.",
+        module="aquifer_admin.recovery.journal.stand_ins",
+        old="if offsets[-1] < offset:",
+        new="if offsets[-1] >= offset:",
+        rule=1,
+        scenario="disks/in_wal_files+in_wal_files/tier_more,lose_one_copy_of_each",
+    ),
 )

@@ -8,7 +8,7 @@ from typing import Protocol, Self
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.wal import GrpcWalStore
-from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalSection
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.store import JournalMirror, JournalStore
@@ -33,6 +33,9 @@ class StoredFiles(Protocol):
 
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
         """Exactly `size` bytes of a file's batches."""
+
+    async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
+        """Stores a file. Idempotent."""
 
 
 async def _no_lineages(_: object) -> Lineages:

@@ -75,7 +75,7 @@ _SERVICES: Final = {
         "CheckTrashRequests": Rule(_MANAGER | _OPERATOR),
     },
     "aquifer.storage.v1.WalStorageService": {
-        "PutWalFile": Rule(_BROKER),
+        "PutWalFile": Rule(_BROKER | _OPERATOR),
         "ReadWalFile": Rule(_BROKER | _OPERATOR),
         "ScanWalFiles": Rule(_MANAGER | _OPERATOR | _VIEWER),
         "DescribeWalFile": Rule(_ANY),

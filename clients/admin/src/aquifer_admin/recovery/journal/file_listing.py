@@ -6,6 +6,9 @@ from typing import Any, Final
 
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 
+STAND_IN_WRITER: Final = 2**31 - 1, 0
+"""The broker id and broker epoch in the names of the files that a rebuild makes of segments."""
+
 _SCHEMA: Final = """
 PRAGMA cache_size = -16384;
 PRAGMA journal_mode = OFF;
@@ -30,8 +33,12 @@ class FileListing(Mapping[WalFileId, WalFile]):
     async def add(self, files: AsyncIterable[WalFile]) -> None:
         """Takes the files of a listing."""
         async for file in files:
-            values = (*file.id, file.size_bytes, file.created_ms)
-            self._database.execute("INSERT OR REPLACE INTO file VALUES (?, ?, ?, ?, ?, ?)", values)
+            self.add_file(file)
+
+    def add_file(self, file: WalFile) -> None:
+        """Takes one file."""
+        values = (*file.id, file.size_bytes, file.created_ms)
+        self._database.execute("INSERT OR REPLACE INTO file VALUES (?, ?, ?, ?, ?, ?)", values)
 
     @property
     def newest_epoch(self) -> int:
@@ -40,10 +47,9 @@ class FileListing(Mapping[WalFileId, WalFile]):
         return epoch or 0
 
     def above(self, floor: int) -> list[WalFile]:
-        """Returns the files of later WAL epochs."""
-        return list(
-            map(_file, self._database.execute("SELECT * FROM file WHERE epoch > ?", [floor]))
-        )
+        """Returns the files that brokers have written in later WAL epochs."""
+        query = "SELECT * FROM file WHERE epoch > ? AND (broker_id, broker_epoch) != (?, ?)"
+        return list(map(_file, self._database.execute(query, (floor, *STAND_IN_WRITER))))
 
     def __getitem__(self, file_id: WalFileId) -> WalFile:
         if (row := self._database.execute(_BY_ID, file_id).fetchone()) is None:

@@ -49,11 +49,7 @@ class LogSources:
         """Finds the tiered part among the segments that begin before an offset."""
 
         def has_any(offsets: range) -> bool:
-            entries = self.spool.entries(self.key, offsets.start)
-            within = takewhile(lambda entry: offset_of(entry) < offsets.stop, entries)
-            batches = (batch_of(entry) for entry in within if entry[0] == Kind.BATCH)
-            is_mirrored = any(coordinates_of(batch).file in self.files for batch in batches)
-            return is_mirrored or self._has_unmirrored(offsets)
+            return self.has_mirrored(offsets) or self._has_unmirrored(offsets)
 
         return with_awaited(
             [segment for segment in self.segments if segment.start_offset < until],
@@ -73,11 +69,37 @@ class LogSources:
         reached = offsets.start
         for entry in self.spool.entries(self.key, reached):
             batch = batch_of(entry)
-            is_stored = entry[0] != Kind.BATCH or coordinates_of(batch).file in self.files
+            is_stored = entry[0] != Kind.BATCH or self._is_stored(batch)
             if batch.base_offset > reached or not is_stored or reached >= offsets.stop:
                 break
             reached = batch.next_offset
         return reached >= offsets.stop
+
+    def unserved(self, offsets: range) -> list[range]:
+        """Returns those of some offsets for which the journal has no entry, or one whose WAL file is missing."""
+        served = (
+            range(offset_of(entry), batch_of(entry).next_offset)
+            for entry in self._entries_at(offsets)
+            if entry[0] != Kind.BATCH or self._is_stored(batch_of(entry))
+        )
+        return without([offsets], served)
+
+    def has_mirrored(self, offsets: range) -> bool:
+        """Whether the journal has a batch at these offsets whose WAL file is there."""
+        entries = self._entries_at(offsets)
+        return any(self._is_stored(batch_of(each)) for each in entries if each[0] == Kind.BATCH)
+
+    def has_undecided(self, copied_ms: float) -> bool:
+        """Whether a segment that was copied at that time can follow a batch that the mirror lacks."""
+        stored = (RecordBatch(each.placeholder) for each in self.spool.undecided(self.key))
+        return any(_may_precede(batch, copied_ms) for batch in stored)
+
+    def _entries_at(self, offsets: range) -> Iterator[bytes]:
+        entries = self.spool.entries(self.key, offsets.start)
+        return takewhile(lambda entry: offset_of(entry) < offsets.stop, entries)
+
+    def _is_stored(self, batch: RecordBatch) -> bool:
+        return coordinates_of(batch).file in self.files
 
     def _has_unmirrored(self, offsets: range) -> bool:
         """Whether the mirror has lost offsets of a segment without data, and a WAL file has an undecided batch from that segment's time."""
@@ -91,14 +113,12 @@ class LogSources:
             for end in (offsets.start, offsets.stop)
         )
         stored = (RecordBatch(each.placeholder) for each in self.spool.undecided(self.key))
-        # Producers choose their timestamps, but no segment has a file whose WAL epoch began after its copy.
         copied_ms = max(
             (each.metadata.event_timestamp_ms for each in self.lacking if each.offsets == offsets),
             default=math.inf,
         )
         return any(
-            after_ms < batch.max_timestamp_ms <= until_ms
-            and coordinates_of(batch).file.epoch <= copied_ms + _CLOCK_ERROR_MS
+            after_ms < batch.max_timestamp_ms <= until_ms and _may_precede(batch, copied_ms)
             for batch in stored
         )
 
@@ -126,7 +146,7 @@ class LogSources:
                 break
             if first is None or batch.base_offset != reached:
                 first = batch.base_offset
-            if entry[0] == Kind.BATCH and coordinates_of(batch).file not in self.files:
+            if entry[0] == Kind.BATCH and not self._is_stored(batch):
                 first = None
             reached = batch.next_offset
         return first if reached >= tiered.start_offset else None
@@ -160,3 +180,8 @@ class LogSources:
                 self.spool.undecided(self.key), now_ms, verdicts, self.spool.notices(self.key)
             ),
         )
+
+
+def _may_precede(batch: RecordBatch, copied_ms: float) -> bool:
+    """Producers choose their timestamps, but no segment has a file whose WAL epoch began after its copy."""
+    return coordinates_of(batch).file.epoch <= copied_ms + _CLOCK_ERROR_MS

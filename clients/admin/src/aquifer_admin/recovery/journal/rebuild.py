@@ -38,6 +38,7 @@ from aquifer_admin.recovery.journal.replay import Evidence
 from aquifer_admin.recovery.journal.shards import LogShards
 from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.stale import StaleBatches, Verdict
+from aquifer_admin.recovery.journal.stand_ins import StandIns
 from aquifer_admin.recovery.journal.takeover import take_over
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
@@ -130,7 +131,7 @@ class _Rebuild:
         self._wal = clients.files_of(wal_namespace(self._cluster_id))
         self._database: JournalStore | None = None
         self._result = RebuiltJournal()
-        self._floor = self._mirrored_epoch = 0
+        self._floor = self._mirrored_epoch = self._decided_epoch = 0
         self._files = files
         self._logs: defaultdict[LogKey, Evidence] = defaultdict(Evidence)
         self._segments = SpooledLists[LogKey, Segment](
@@ -191,6 +192,7 @@ class _Rebuild:
             self._mirror, self._database, self._spool, may_write=may_write
         )
         shards = LogShards(generations, self._known)
+        self._decided_epoch = shards.lowest_floor
         async with aclosing(self._wal.stream()) as listing:
             await self._files.add(listing)
         self._mirrored_epoch = max(generation.wal_epoch for generation in generations.values())
@@ -399,11 +401,18 @@ class _Rebuild:
             producers = await read_producers(self._storage, tiered)
         except (CorruptDataError, RemoteResourceNotFoundError) as error:
             damage = f"its producers are unknown: {error.message}"
-        if earlier := await take_over(self._storage, self._wal, log, tiered, producers):
+        stand_ins = None if self._restore.read_only else self._stand_ins()
+        if earlier := await take_over(
+            self._storage, self._wal, log, tiered, producers, stand_ins=stand_ins
+        ):
             return earlier
         if damage:
             self._note_damage(key, damage)
         return tiered, producers
+
+    def _stand_ins(self) -> StandIns:
+        epoch, is_dry = max(self._decided_epoch, 0), not self._restore.result.version
+        return StandIns(self._storage, self._wal, self._files, epoch=epoch, is_dry=is_dry)
 
     async def _fill(self, database: JournalStore, key: LogKey, gaps: Sequence[range]) -> None:
         """Fills gaps from the database's journal chunks. Even those of an old backup are valid.

@@ -94,6 +94,12 @@ class Spool:
         self._database.executemany("INSERT OR IGNORE INTO outcome VALUES (?, ?)", outcomes)
         self._database.executemany("INSERT OR IGNORE INTO notice VALUES (?, ?)", notices)
 
+    def put_entry(self, key: LogKey, entry: bytes) -> None:
+        """Adds an entry, or lets it replace the one at its offset. The batch that it replaces stays decided."""
+        query = "UPDATE entry SET data = ? WHERE key = ? AND first_offset = ?"
+        if not self._database.execute(query, (entry, key, batch_of(entry).base_offset)).rowcount:
+            self.add_entries(0, [(key, entry)])
+
     def add_batch(
         self, key: LogKey, batch: RecordBatch, time_ms: int, *, was_accepted: bool = False
     ) -> None:

@@ -1,21 +1,20 @@
 """Lets the journal take over before a gap between segments, although the mirror has holes.
 
 A log has one tiered part, so the journal can put stored batches into a gap only if it also serves every later segment. Those segments
-tell the offsets that the mirror has lost.
+tell the offsets that the mirror has lost, and supply the batches whose WAL files are missing.
 """
 
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing, suppress
 from copy import deepcopy
-from typing import Final, NamedTuple, Self
+from typing import NamedTuple, Self
 
 from aquifer_core.cluster_metadata.gaps import merged, without
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.control_records import ControlRecordType, marker_of
-from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType, iter_batches
+from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
 from aquifer_core.journal.entries import Kind, Marker, batch_of, offset_of
-from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.placeholder import (
     Coordinates,
     append_materialised,
@@ -27,11 +26,9 @@ from aquifer_core.producers.state import ProducerState
 from aquifer_admin.recovery.clients import StoredFiles
 from aquifer_admin.recovery.journal.log_sources import LogSources
 from aquifer_admin.recovery.journal.replay import placed_entry
-from aquifer_admin.recovery.journal.spool import Spool
+from aquifer_admin.recovery.journal.stand_ins import StandIns, read_pages
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers
 from aquifer_admin.services.storage import Storage
-
-_READ_BYTES: Final = 8 << 20
 
 
 async def take_over(
@@ -40,10 +37,15 @@ async def take_over(
     log: LogSources,
     usual: TieredPart,
     producers: ProducerState,
+    *,
+    stand_ins: StandIns | None,
 ) -> tuple[TieredPart, ProducerState] | None:
-    """Returns the tiered part that ends at a gap, with its producers, if the log then has more records than with the usual one."""
+    """Returns the tiered part that ends at a gap, with its producers, if the log then has more records than with the usual one.
+
+    A rehearsal has no `stand_ins`, because it cannot write to the store.
+    """
     for gap in without(usual.gaps, log.evidence.accepted):
-        if not await _serves_later_segments(storage, wal, log, gap.start):
+        if not await _serves_later_segments(storage, wal, log, gap, stand_ins):
             continue
         earlier = log.bounded(log.tiered(until=gap.start))
         try:
@@ -56,6 +58,8 @@ async def take_over(
         tiered = {entry for entry in entries if any(offset_of(entry) in each for each in held)}
         result = _Result.of(log, earlier, before, usual.end_offset)
         if result.improves_on(_Result.of(log, usual, producers, usual.end_offset), tiered):
+            if stand_ins:
+                await stand_ins.store(gap.start)
             return earlier, before
     return None
 
@@ -137,52 +141,56 @@ def _offsets_of(segments: Iterable[Segment]) -> list[range]:
 
 
 async def _serves_later_segments(
-    storage: Storage, wal: StoredFiles, log: LogSources, offset: int
+    storage: Storage, wal: StoredFiles, log: LogSources, gap: range, stand_ins: StandIns | None
 ) -> bool:
-    """Completes the journal from the segments after an offset, and returns whether it can take their place."""
-    later = _later_segments(log, offset)
-    if not later or any(each.is_finished and each.offsets.stop > offset for each in log.lacking):
+    """Completes the journal from the segments after a gap, and returns whether it can take their place."""
+    later = _later_segments(log, gap.start)
+    if not later or any(each.is_finished and each.offsets.stop > gap.start for each in log.lacking):
         return False
-    await _restore_entries(storage, wal, log.spool, log.key, later)
+    if not (log.has_mirrored(gap) or log.has_undecided(later[0].event_timestamp_ms)):
+        stand_ins = None  # Nothing could fill the gap.
+    with suppress(CorruptDataError, RemoteResourceNotFoundError):
+        await _restore_entries(storage, wal, log, later, stand_ins)
     return all(map(log.has_journal, _offsets_of(later)))
 
 
 async def _restore_entries(
-    storage: Storage, wal: StoredFiles, spool: Spool, key: LogKey, segments: Sequence[Segment]
+    storage: Storage,
+    wal: StoredFiles,
+    log: LogSources,
+    segments: Sequence[Segment],
+    stand_ins: StandIns | None,
 ) -> None:
-    """Adds the entries of ordered segments that the mirror lacks, up to the first batch that is in no WAL file."""
+    """Adds the entries of ordered segments that the journal cannot serve, up to the first batch for which there can be no WAL file."""
     stored: defaultdict[tuple[int, ...], list[bytes]] = defaultdict(list)
-    for undecided in spool.undecided(key):
+    for undecided in log.spool.undecided(log.key):
         stored[_likeness(RecordBatch(undecided.placeholder))].append(undecided.placeholder)
-    end_offset = max(segment.end_offset for segment in segments) + 1
-    holes = spool.gaps(key, segments[0].start_offset, end_offset)
-    with suppress(CorruptDataError, RemoteResourceNotFoundError):
-        for hole in holes:
-            async with aclosing(_read_batches(storage, segments, hole)) as batches:
-                async for batch in batches:
-                    entry = _marker(batch) or await _take(wal, stored[_likeness(batch)], batch)
-                    if entry is None:
-                        return
-                    spool.add_entries(0, [(key, entry)])
+    async with aclosing(_unserved_pages(storage, log, segments)) as pages:
+        async for segment, page in pages:
+            lacking = []
+            for batch in page:
+                if entry := _marker(batch) or await _take(wal, stored[_likeness(batch)], batch):
+                    log.spool.put_entry(log.key, entry)
+                else:
+                    lacking.append(batch)
+            if not lacking:
+                continue
+            # A rewrite may have changed the batches, or left offsets out.
+            is_original = not (segment.rewrite.generation or any(e.is_control for e in lacking))
+            if not (stand_ins and is_original and (entries := stand_ins.plan(segment, lacking))):
+                return
+            for entry in entries:
+                log.spool.put_entry(log.key, entry)
 
 
-async def _read_batches(
-    storage: Storage, segments: Sequence[Segment], offsets: range
-) -> AsyncGenerator[RecordBatch]:
-    offset = offsets.start
+async def _unserved_pages(
+    storage: Storage, log: LogSources, segments: Sequence[Segment]
+) -> AsyncGenerator[tuple[Segment, list[RecordBatch]]]:
     for segment in segments:
-        while (offset := max(offset, segment.start_offset)) in offsets:
-            if offset > segment.end_offset:
-                break
-            pieces = await storage.fetch_records(
-                metadata=segment, fetch_offset=offset, max_bytes=_READ_BYTES, min_one_batch=True
-            )
-            if not (batches := list(iter_batches(b"".join(piece.data for piece in pieces)))):
-                break
-            for batch in batches:
-                if batch.base_offset in offsets:
-                    yield batch
-            offset = batches[-1].next_offset
+        for offsets in log.unserved(range(segment.start_offset, segment.end_offset + 1)):
+            async with aclosing(read_pages(storage, segment, offsets)) as pages:
+                async for page in pages:
+                    yield segment, page
 
 
 def _likeness(batch: RecordBatch) -> tuple[int, ...]:
