@@ -1,10 +1,12 @@
 """A rebuild from a bucket that lacks both a segment and mirror objects, but has a later segment."""
 
+import time
+
 import builders
 import pytest
 from aquifer_admin.recovery.journal import stand_ins
 from aquifer_core.formats.batches.record_batch import patch_max_timestamp_and_type
-from aquifer_core.journal.entries import batch_of
+from aquifer_core.journal.entries import batch_of, encode_floor
 from aquifer_core.journal.placeholder import coordinates_of
 from fixtures.stack.journal_cluster import JournalCluster
 from fixtures.stored_journal import LostCluster, client_batch, marker, placed, producers_after
@@ -194,6 +196,23 @@ async def test_a_repeat_does_not_append_the_batches_that_a_segment_has_supplied(
     await lost.tiered_as(T, entries[1:2])
 
     assert (await rebuilt(cluster))["next_offset"] == 4
+
+
+@pytest.mark.parametrize(("missing", "untiered_from"), [([3], 1), ([1, 3], 4)])
+async def test_it_supplies_them_for_an_old_gap_only_if_all_of_that_returns(
+    cluster, lost, missing, untiered_from
+):
+    """Otherwise the gap's own segment could not fill the rest once brokers have run."""
+    entries = await written(lost, *of_producer(4))
+    await leave(lost, entries, segments=[range(1), range(3, 4)], mirrored={0, 1, 2, 3})
+    lost.wal_epoch = time.time_ns() // 1_000_000
+    await lost.mirrored(None, encode_floor(lost.wal_epoch - 1))
+    for number in missing:
+        remove_file(lost, entries[number])
+
+    row = await rebuilt(cluster, exit_code=int(len(missing) > 1))
+
+    assert row["untiered_from"] == untiered_from
 
 
 async def test_a_gap_stays_if_the_later_segments_would_have_to_supply_too_much(

@@ -36,7 +36,7 @@ class StandIns:
     ) -> None:
         """`epoch` is a WAL epoch whose batches are all decided."""
         self._storage, self._wal, self._files = storage, wal, files
-        self._epoch = epoch
+        self.epoch = epoch
         self._is_dry = is_dry
         self._planned: list[_Planned] = []
         self._size_bytes = 0
@@ -78,7 +78,7 @@ class StandIns:
         digest = hashlib.sha256(segment.segment_id.id.encode())
         for batch in batches:
             digest.update(batch.data)
-        return WalFileId(self._epoch, *STAND_IN_WRITER, int.from_bytes(digest.digest()[:8]) >> 2)
+        return WalFileId(self.epoch, *STAND_IN_WRITER, int.from_bytes(digest.digest()[:8]) >> 2)
 
 
 async def read_pages(

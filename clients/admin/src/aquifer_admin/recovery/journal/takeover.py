@@ -147,11 +147,22 @@ async def _serves_later_segments(
     later = _later_segments(log, gap.start)
     if not later or any(each.is_finished and each.offsets.stop > gap.start for each in log.lacking):
         return False
-    if not (log.has_mirrored(gap) or log.has_undecided(later[0].event_timestamp_ms)):
-        stand_ins = None  # Nothing could fill the gap.
+    if stand_ins and not _is_worth_filling(log, gap, later[0].event_timestamp_ms, stand_ins.epoch):
+        stand_ins = None
     with suppress(CorruptDataError, RemoteResourceNotFoundError):
         await _restore_entries(storage, wal, log, later, stand_ins)
     return all(map(log.has_journal, _offsets_of(later)))
+
+
+def _is_worth_filling(log: LogSources, gap: range, next_copied_ms: int, decided_ms: int) -> bool:
+    """Whether the journal has enough of a gap to justify new WAL files.
+
+    Once a part of a gap is tiered again, its own segment can no longer fill the rest. An old one has lost its WAL files to regular
+    deletions, and its segment is likely to return from a backup, so a part of it is not enough.
+    """
+    if next_copied_ms <= decided_ms:
+        return not log.unserved(gap)
+    return log.has_mirrored(gap) or log.has_undecided(next_copied_ms)
 
 
 async def _restore_entries(
