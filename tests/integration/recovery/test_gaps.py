@@ -3,6 +3,7 @@
 import builders
 import psycopg
 import pytest
+from aquifer_core.journal.placeholder import coordinates_of
 from confluent_kafka import KafkaError, Producer
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import in_thread
@@ -71,6 +72,47 @@ async def test_consumers_and_tiering_pass_a_gap_in_the_journal(
             {"partition": 0, "offsets": gap}
         ]
         await cluster.until_errors()
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+async def test_the_start_of_a_missing_segment_waits_although_its_end_has_returned(
+    tmp_path, metadata_dsn, arrives
+):
+    partition = builders.topic_id_partition("t")
+    async with (
+        ClusterWithCoordinator(tmp_path, metadata_dsn) as cluster,
+        cluster.session() as session,
+    ):
+        lost = LostCluster(cluster.store, session.storage.address, session.storage.connection)
+        stored = [(await lost.upload(partition, client_batch()))[0] for _ in range(4)]
+        entries = list(map(placed, stored, range(4), strict=True))
+        await lost.tiered_as(partition, entries[1:3])
+        late = {path: path.read_bytes() for path in cluster.store.glob("t-*/0/*")}
+        for path in late:
+            path.unlink()
+        await lost.tiered_as(partition, entries[:1])
+        await lost.tiered_as(partition, entries[3:])
+        await lost.mirrored(partition, *entries[2:])
+        for each in stored[:2]:
+            lost.wal_file(coordinates_of(each).file).unlink()
+        lost.write_manifest(partition, offsets={"t": (0, 4)})
+        await cluster.json("aquifer metadata rebuild --apply", exit_code=1)
+        await cluster.start(1)
+        assert await cluster.produce("t", [b"new"]) == [4]
+        await roll(cluster, "t")
+        await eventually(lambda: log_of(cluster, "t").diskless.released_offset == 5)
+        [finding] = await cluster.until_errors("offsets_missing")
+
+        if arrives:
+            for path, data in late.items():
+                path.write_bytes(data)
+            await cluster.json("aquifer metadata rebuild --apply", exit_code=1)
+            await cluster.json("aquifer scrub t --heal")
+        else:
+            await cluster.follow(finding["remedy"])
+
+        await cluster.until_errors()
+        assert await served(cluster, "t") == [*[b"v"] * (3 + arrives), b"new"]
 
 
 async def test_a_partition_that_no_broker_can_load_takes_no_records(cluster, metadata_dsn):

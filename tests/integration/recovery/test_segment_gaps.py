@@ -255,5 +255,7 @@ async def test_a_part_of_the_gap_returns(cluster, lost):
     await leave(lost, entries, segments=[range(1), range(3, 4)], mirrored={0})
     remove_file(lost, entries[1])
 
-    assert len((await rebuilt(cluster, exit_code=1))["gaps"]) == 1
-    assert await cluster.entries(T) == entries[2:]
+    for _ in range(2):
+        row = await rebuilt(cluster, exit_code=1)
+        assert (row["untiered_from"], len(row["gaps"])) == (2, 1)
+        assert await cluster.entries(T) == entries[2:]

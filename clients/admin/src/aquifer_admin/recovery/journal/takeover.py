@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing, suppress
 from copy import deepcopy
+from dataclasses import replace
 from typing import NamedTuple, Self
 
 from aquifer_core.cluster_metadata.gaps import merged, without
@@ -21,6 +22,7 @@ from aquifer_core.journal.placeholder import (
     coordinates_of,
     logical_size,
 )
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.producers.state import ProducerState
 
 from aquifer_admin.recovery.clients import StoredFiles
@@ -60,8 +62,21 @@ async def take_over(
         if result.improves_on(_Result.of(log, usual, producers, usual.end_offset), tiered):
             if stand_ins:
                 await stand_ins.store(gap.start)
-            return earlier, before
+            return _with_leading_gap(log, earlier, before), before
     return None
+
+
+def _with_leading_gap(log: LogSources, part: TieredPart, producers: ProducerState) -> TieredPart:
+    """Leaves the start of a gap to the tiered part if the journal lacks it, as it does once the oldest WAL files are deleted.
+
+    Brokers would otherwise tier those offsets as empty, and the missing segment could no longer fill them. They restart after a gap
+    without any producer, so no transaction may be open there.
+    """
+    first = batch_of(next(log.replay(part, deepcopy(producers))[1]))
+    if first.base_offset <= part.released_offset or any(producers.open_transactions()):
+        return part
+    resumed_at = LeaderEpochEntry(first.partition_leader_epoch, first.base_offset)
+    return replace(part, resumed_at=resumed_at)
 
 
 class _Result(NamedTuple):
@@ -157,7 +172,7 @@ async def _serves_later_segments(
 def _is_worth_filling(log: LogSources, gap: range, next_copied_ms: int, decided_ms: int) -> bool:
     """Whether the journal has enough of a gap to justify new WAL files.
 
-    Once a part of a gap is tiered again, its own segment can no longer fill the rest. An old one has lost its WAL files to regular
+    Once a part of a gap is tiered again, its own segment can no longer fill what follows that part. An old one has lost its WAL files to regular
     deletions, and its segment is likely to return from a backup, so a part of it is not enough.
     """
     if next_copied_ms <= decided_ms:

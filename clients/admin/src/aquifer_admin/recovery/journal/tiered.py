@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
 from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.producers.state import ProducerState
 from aquifer_rpc.rebuild.plan import Action, PlannedSegment
 
@@ -23,6 +24,7 @@ class TieredPart:
         last: The last segment. It may end below the start, and then serves only for its producers.
         gaps: Offsets that are neither deleted, nor in a segment or the journal.
         awaited: The segments that it includes although their data has not arrived.
+        resumed_at: The leader epoch and offset of the journal's first entry, if a gap precedes that and belongs to this part.
     """
 
     start_offset: int
@@ -30,6 +32,7 @@ class TieredPart:
     gaps: list[range] = field(default_factory=list)
     awaited: list[Segment] = field(default_factory=list)
     kept_offset: int | None = None
+    resumed_at: LeaderEpochEntry | None = None
 
     @property
     def end_offset(self) -> int:
@@ -39,6 +42,8 @@ class TieredPart:
     @property
     def released_offset(self) -> int:
         """The first offset that needs the journal."""
+        if self.resumed_at:
+            return self.resumed_at.start_offset
         return max(
             self.start_offset if self.kept_offset is None else self.kept_offset, self.end_offset
         )
@@ -46,6 +51,8 @@ class TieredPart:
     @property
     def released_epoch(self) -> int:
         """Leader epoch of the record before it; -1 if that is deleted."""
+        if self.resumed_at:
+            return self.resumed_at.epoch
         if self.last is None or self.end_offset <= self.start_offset:
             return -1
         starts = self.last.segment_leader_epochs
