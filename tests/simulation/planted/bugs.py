@@ -575,4 +575,13 @@ BUGS = (
         rule=1,
         scenario="disks/in_wal_files+in_wal_files/tier_more,lose_one_copy_of_each",
     ),
+    Bug(
+        name="watch-trusts-copied-ends",
+        description="A link overlooks the records that take the lost offsets of a promoted topic's source.",
+        module="aquifer_manager.adapters.links.following",
+        old="if log.end < end]",
+        new="if log.end < 0]",
+        rule=5,
+        scenario="stateless/promoted+promoted+promoted/cut_source_power,-,write_to_source",
+    ),
 )

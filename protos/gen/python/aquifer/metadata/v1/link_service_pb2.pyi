@@ -475,6 +475,7 @@ class TopicProgress(_message.Message):
     RETAINED_OFFSETS_FIELD_NUMBER: _builtins.int
     LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     RESTARTS_FIELD_NUMBER: _builtins.int
+    SHARED_ENDS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name."""
     topic_id: _builtins.str
@@ -505,6 +506,10 @@ class TopicProgress(_message.Message):
     """The partitions and offsets that the source has and a promoted topic lacks, in a clause."""
     restarts: _builtins.int
     """How often the copy was begun again, because it had missed a tombstone."""
+    @_builtins.property
+    def shared_ends(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Set once the source of a promoted topic has lost copied records: up to where each partition there still has the copy's."""
+
     def __init__(
         self,
         *,
@@ -523,10 +528,11 @@ class TopicProgress(_message.Message):
         retained_offsets: _builtins.int = ...,
         left_behind: _builtins.str = ...,
         restarts: _builtins.int = ...,
+        shared_ends: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "complete_ms", b"complete_ms", "copied_offsets", b"copied_offsets", "expired_ms", b"expired_ms", "expired_offsets", b"expired_offsets", "has_diverged", b"has_diverged", "lag", b"lag", "left_behind", b"left_behind", "name", b"name", "problem", b"problem", "restarts", b"restarts", "retained_offsets", b"retained_offsets", "seen_ms", b"seen_ms", "source_offsets", b"source_offsets", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "complete_ms", b"complete_ms", "copied_offsets", b"copied_offsets", "expired_ms", b"expired_ms", "expired_offsets", b"expired_offsets", "has_diverged", b"has_diverged", "lag", b"lag", "left_behind", b"left_behind", "name", b"name", "problem", b"problem", "restarts", b"restarts", "retained_offsets", b"retained_offsets", "seen_ms", b"seen_ms", "shared_ends", b"shared_ends", "source_offsets", b"source_offsets", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -181,7 +181,8 @@ class Topics:
         await self._watch_unlisted(source, [name for name in promoted if name not in found], at_ms)
         for topic in watched:
             listed = [logs[partition] for partition in topic.partitions]
-            self._watch(topic, [log for log in listed if isinstance(log, SourceLog)], at_ms)
+            seen = [log for log in listed if isinstance(log, SourceLog)]
+            await self._watch(source, topic, seen, at_ms)
 
     def doubt_histories(self) -> None:
         """Has every copy compared with the source again."""
@@ -355,7 +356,9 @@ class Topics:
                     "the source does not describe it; grant the link's user Describe on it"
                 )
 
-    def _watch(self, topic: SourceTopic, logs: Sequence[SourceLog], at_ms: int) -> None:
+    async def _watch(
+        self, source: Source, topic: SourceTopic, logs: Sequence[SourceLog], at_ms: int
+    ) -> None:
         """Compares a promoted topic's source with what was copied. A producer can also create the topic there again."""
         if len(logs) < len(topic.partitions):
             return
@@ -367,10 +370,13 @@ class Topics:
         if is_same and not promoted.end_offsets:
             progress.lag = max(0, progress.source_offsets - promoted.copied_offsets)
         else:
-            ends, offsets = (
-                promoted.end_offsets if is_same else (),
-                [range(log.start, log.end) for log in logs],
-            )
+            before = self._watched[topic.name]
+            known = (before.shared_ends or promoted.end_offsets) if is_same else ()
+            if (ends := await _shared_ends(source, known, logs, before.seen_ms)) is None:
+                return
+            if is_same and ends != list(promoted.end_offsets):
+                progress.shared_ends.extend(ends)
+            offsets = [range(log.start, log.end) for log in logs]
             progress.lag, progress.left_behind = left_behind(topic.name, ends, offsets)
         self._watched[topic.name] = progress
 
@@ -384,3 +390,21 @@ class Topics:
             replication_factor=topic.replication_factor,
             configs=configs.against(self._context.overridden),
         )
+
+
+async def _shared_ends(
+    source: Source, ends: Sequence[int], logs: Sequence[SourceLog], seen_ms: int
+) -> list[int] | None:
+    """Lowers the copied ends of the partitions that have lost their tails since the look at `seen_ms`; None if the source refuses.
+
+    A forgotten producer's records take the lost offsets, so the ends alone would not show them. Some may be there already.
+    """
+    fallen = [log for log, end in zip(logs, ends, strict=False) if log.end < end]
+    lowered = list(ends)
+    asked = [log.partition for log in fallen if seen_ms]
+    firsts = await source.offsets_since(asked, seen_ms) if asked else {}
+    for log in fallen:
+        if isinstance(first := firsts.get(log.partition, -1), AquiferError):
+            return None
+        lowered[log.partition.number] = log.end if first < 0 else min(first, log.end)
+    return lowered

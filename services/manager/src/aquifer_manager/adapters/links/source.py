@@ -271,9 +271,19 @@ class Source:
         self, partitions: Iterable[SourcePartition]
     ) -> dict[SourcePartition, int | AquiferError]:
         """Lists where the leaders' logs end. A record with `acks=1` is acknowledged while it is still above the high watermark."""
+        return await self._offsets_at(partitions, _LATEST, _DEBUGGER)
 
+    async def offsets_since(
+        self, partitions: Iterable[SourcePartition], time_ms: int
+    ) -> dict[SourcePartition, int | AquiferError]:
+        """Lists the first offsets with a timestamp from then on; -1 where there is none."""
+        return await self._offsets_at(partitions, time_ms, _CONSUMER)
+
+    async def _offsets_at(
+        self, partitions: Iterable[SourcePartition], timestamp: int, replica_id: int
+    ) -> dict[SourcePartition, int | AquiferError]:
         async def ask(led: list[SourcePartition]) -> dict[SourcePartition, int | AquiferError]:
-            rows = await self._list_offsets(led, _LATEST, _UNCOMMITTED, _DEBUGGER)
+            rows = await self._list_offsets(led, timestamp, _UNCOMMITTED, replica_id)
             return {
                 one: refusal("ListOffsets", row.error_code) if row.error_code else row.offset
                 for one in led
