@@ -7,7 +7,10 @@ import builders
 import psycopg
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
+from aquifer.metadata.v1.cluster_recovery_service_pb2 import (
+    ExportManifestResponse,
+    RestoreClusterRequest,
+)
 from aquifer_admin.recovery import expiration
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal import writer
@@ -20,7 +23,6 @@ from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.runtime.clock import SystemClock
-from aquifer_manager.adapters import manifest_writer
 from aquifer_rpc import cluster_manifests
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import register
@@ -499,13 +501,12 @@ async def test_a_notice_in_one_shard_ends_only_its_own_transaction_in_another(cl
         assert await cluster.journal.logs(1, [key_of(u)])
 
 
-async def test_the_manifest_waits_for_the_mirror_of_each_shard(cluster, lost, monkeypatch):
+async def test_the_manifest_waits_for_the_mirror_of_each_shard(lost, monkeypatch):
     monkeypatch.setattr(cluster_manifests, "_MIRROR_WAITS_S", (0,))
     await three_rounds(lost)
-    async with cluster.session() as session:
-        channels = cluster.channel, session.storage.connection
-        manifests = manifest_writer.ManifestWriter(*channels, clock=SystemClock(), interval_s=30)
-        with pytest.raises(UnavailableError, match=r"round 1 .* in shard 1"):
-            await manifests._await_mirror("lost", {0: 3, 1: 1})
-        await lost.with_shard(1).mirrored(None, encode_floor(4))
-        await manifests._await_mirror("lost", {0: 3, 1: 1})
+    summary = ExportManifestResponse(journal_sequence=3, other_journal_sequences={1: 1})
+    exported = cluster_manifests.ExportedManifest(summary, b"")
+    with pytest.raises(UnavailableError, match=r"round 1 .* in shard 1"):
+        await exported.await_mirror(lost.mirror.objects, SystemClock())
+    await lost.with_shard(1).mirrored(None, encode_floor(4))
+    await exported.await_mirror(lost.mirror.objects, SystemClock())
