@@ -53,6 +53,7 @@ async def test_a_refused_login_is_a_finding_until_the_file_is_right(
         await eventually(lambda: service.ready)
 
 
+@pytest.mark.wide
 async def test_a_refused_login_is_not_tried_again_at_once(database_dsn, monkeypatch):
     """The server logs each attempt, and may lock the role."""
     role = f"role_{uuid4().hex}"
