@@ -182,7 +182,7 @@ UNREACHED = {
         *.trash_keeper:TrashKeeper.grown *.trash_keeper:TrashKeeper._review_space *.trash_keeper:TrashKeeper._size_of
         *.trash_keeper:TrashKeeper.write_checkpoints""",
     "They need a share group beside a repeated rebuild, or a group id that must be escaped. No family has either.": """
-        *.recovery.repeats:_share *.manifest_cache:ManifestCache._read_marked *.manifest_cache:_share_key *.manifest_cache:_offsets_entry""",
+        *.recovery.repeats:_share *.manifest_cache:_offsets_entry""",
     "They read what an earlier release has stored or sends, and the simulation runs one release.": """
         *.recovery.journal:store_part *.recovery.restore:_suspend_access""",
     "They need a storage service to stop in order during a restore or an erasure. The `requests` family kills it there.": """
