@@ -58,7 +58,9 @@ class StandIns:
 
     async def store(self, offset: int) -> None:
         """Writes the files of the batches from an offset on, unless this is a dry run. It reads them again, to bound the memory."""
-        for file, segment, offsets in () if self._is_dry else self._planned:
+        if self._is_dry:
+            return
+        for file, segment, offsets in self._planned:
             if offsets[-1] < offset:
                 continue
             wanted, batches = set(offsets), []
