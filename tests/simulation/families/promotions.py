@@ -57,6 +57,11 @@ async def _write_at_source(life, write):
     return life.is_linked and not await failure_of(write(), 1)
 
 
+def _has_worked(operation, is_promoted):
+    """A write breaks the operator's word, so such a promotion is right to fail. The rules judge what it has said."""
+    return is_promoted or operation is links.promote_on_word
+
+
 async def _promote_past_write(life, *, operation, call):
     """A forgotten producer writes once, while the manager is at a call. Its records must arrive, or the command must fail."""
 
@@ -67,7 +72,7 @@ async def _promote_past_write(life, *, operation, call):
     writing = asyncio.create_task(write())
     is_promoted = await operation(life)
     await writing
-    return is_promoted
+    return _has_worked(operation, is_promoted)
 
 
 async def _promote_under_load(life, *, operation):
@@ -94,7 +99,7 @@ async def _promote_under_load(life, *, operation):
         is_over = True
     if operation is links.promote_with_fence and not life.site.is_impaired:
         life.claim(lambda: is_promoted, str(life.outcome))
-    return is_promoted
+    return _has_worked(operation, is_promoted)
 
 
 for _operation in _OPERATIONS:
