@@ -276,7 +276,7 @@ class Source:
     async def offsets_since(
         self, partitions: Iterable[SourcePartition], time_ms: int
     ) -> dict[SourcePartition, int | AquiferError]:
-        """Lists the first offsets with a timestamp from then on; -1 where there is none."""
+        """Lists the first offset of each partition whose timestamp is at least `time_ms`, or -1 if it has no such record."""
         return await self._offsets_at(partitions, time_ms, _CONSUMER)
 
     async def _offsets_at(
