@@ -10,10 +10,11 @@ from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Stored, Transaction
 
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.client.calls import call_stream, call_unary, limited
 from aquifer_rpc.convert.cluster import coordination_to_pb, group_offset_to_pb
 from aquifer_rpc.convert.transaction import producer_to_pb, transaction_from_pb, transaction_to_pb
 from aquifer_rpc.group_pages import PAGE_SIZE, read_pages
+from aquifer_rpc.metadata_calls import MetadataCalls
 
 _DEADLINE_S: Final = 5.0
 _SCAN_DEADLINE_S: Final = 30.0
@@ -23,8 +24,10 @@ _PENDING_PAGE_SIZE: Final = 100_000
 class GrpcTransactionLog:
     """Implements `TransactionLog` with TransactionService."""
 
-    def __init__(self, channel: Channel) -> None:
-        self._stub = TransactionServiceStub(channel)
+    def __init__(self, channel: Channel, calls: MetadataCalls | None = None) -> None:
+        """`calls` are the queues that it shares with the process's other clients of the service."""
+        self._calls = calls or MetadataCalls(channel)
+        self._stub = limited(TransactionServiceStub(channel), self._calls.singles)
 
     async def acquire(
         self, transactional_id: str, coordination: Coordination
@@ -42,7 +45,12 @@ class GrpcTransactionLog:
 
     async def put(self, transaction: Transaction) -> Stored:
         request = pb.PutTransactionRequest(transaction=transaction_to_pb(transaction))
-        response = await call_unary(self._stub.PutTransaction, request, deadline_s=_DEADLINE_S)
+        if transaction.version:
+            response = await self._calls.write(
+                "put_transaction", request, self._stub.PutTransaction
+            )
+        else:  # A new id takes a database transaction of its own.
+            response = await call_unary(self._stub.PutTransaction, request, deadline_s=_DEADLINE_S)
         return Stored(response.version, response.is_exposed)
 
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
@@ -72,7 +80,10 @@ class GrpcTransactionLog:
             coordinator=coordination_to_pb(coordination),
         )
         deadline_s = _DEADLINE_S + len(offsets) / PAGE_SIZE
-        return (await call_unary(self._stub.StageOffsets, request, deadline_s=deadline_s)).staged
+        response = await self._calls.write(
+            "stage_offsets", request, self._stub.StageOffsets, deadline_s=deadline_s
+        )
+        return bool(response.staged)
 
     async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
         pending = await read_pages(

@@ -55,6 +55,7 @@ from aquifer.metadata.v1.trash_service_pb2_grpc import add_TrashServiceServicer_
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
     add_WalMetadataServiceServicer_to_server,
 )
+from aquifer.metadata.v1.write_batch_service_pb2_grpc import add_WriteBatchServiceServicer_to_server
 from aquifer_core.bounds.services import REPLICA_WATCHES
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.client.peers import Peers
@@ -135,6 +136,7 @@ from aquifer_metadata.servicer.cluster.cluster_metadata_servicer import (
     ClusterMetadataServicer,
     ClusterStores,
 )
+from aquifer_metadata.servicer.cluster.write_batch_servicer import WriteBatchServicer
 from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryServicer
 from aquifer_metadata.servicer.conversion_servicer import ConversionServicer
 from aquifer_metadata.servicer.database_guard import DatabaseGuard
@@ -242,7 +244,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
                 "standby detection", durability.poll, interval_s=POLL_INTERVAL_S, backoff_max_s=2.0
             ),
             SupervisedLoop("trial login", database.connector.try_login, interval_s=LOGIN_TRIAL_S),
-            *_serve_cluster(settings, server, database, signal, manifests),
+            *_serve_cluster(settings, server, database, signal, manifests, levels=levels),
             *_serve_remote_logs(settings, server, database, signal),
             *_serve_reports(
                 server, database, signal, attendance, levels, fates=_fates(settings, database)
@@ -325,7 +327,7 @@ def _cluster_stores(
             database, signal, max_replication_factor=cluster.max_replication_factor
         ),
         clocks=SqlClockStore(database, SystemClock()),
-        groups=SqlGroupStore(database, manifests.secure_position),
+        groups=SqlGroupStore(database, manifests),
         producer_ids=SqlProducerIdStore(database),
         watch=SqlClusterWatch(
             database,
@@ -452,15 +454,23 @@ def _serve_cluster(
     database: Database,
     signal: ChangeSignal,
     manifests: AwaitedManifests,
+    *,
+    levels: LevelKeeper,
 ) -> list[SupervisedLoop]:
     """Adds the services for the state of broker nodes, and returns their loops."""
     stores = _cluster_stores(settings, database, signal, manifests)
-    server.add(add_ClusterMetadataServiceServicer_to_server, ClusterMetadataServicer(stores))
-    transactions, groups = SqlTransactionLog(database), SqlGroupStateStore(database)
     server.add(
-        add_TransactionServiceServicer_to_server, TransactionServicer(transactions, manifests)
+        add_ClusterMetadataServiceServicer_to_server,
+        ClusterMetadataServicer(stores, lambda: levels.level),
     )
-    server.add(add_GroupStateServiceServicer_to_server, GroupStateServicer(groups))
+    transactions = TransactionServicer(SqlTransactionLog(database), manifests)
+    groups = GroupStateServicer(SqlGroupStateStore(database), manifests)
+    server.add(add_TransactionServiceServicer_to_server, transactions)
+    server.add(add_GroupStateServiceServicer_to_server, groups)
+    server.add(
+        add_WriteBatchServiceServicer_to_server,
+        WriteBatchServicer(stores.groups, transactions, groups),
+    )
     server.add(add_GroupLagServiceServicer_to_server, GroupLagServicer(SqlGroupLagStore(database)))
     access = SqlAccessStore(database, signal)
     server.add(add_AccessControlServiceServicer_to_server, AccessControlServicer(access))

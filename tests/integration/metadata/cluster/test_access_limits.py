@@ -4,7 +4,7 @@ import random
 
 import psycopg
 import pytest
-from aquifer_broker.cluster.access_client import GrpcAccessStore
+from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_core.bounds.access import ACCESS_CHANGE, ACL_NAMES, QUOTA_NAMES, QUOTAS
 from aquifer_core.cluster_metadata.access import AccessChange, Acl
 from aquifer_core.cluster_metadata.quotas import QuotaKey
@@ -17,7 +17,7 @@ RATE = "producer_byte_rate"
 
 @pytest.fixture
 def store(metadata_channel):
-    return GrpcAccessStore(metadata_channel)
+    return GrpcClusterMetadata(metadata_channel).access
 
 
 def insert(dsn, table, columns, count):

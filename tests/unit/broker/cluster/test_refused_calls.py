@@ -3,9 +3,7 @@
 import grpc
 import pytest
 from aquifer_broker.app.deleted_topics import ask_fates
-from aquifer_broker.cluster.access_client import GrpcAccessStore
 from aquifer_broker.cluster.group_lag_client import GrpcGroupLag
-from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.read_replica.clients import SourceClient
 from aquifer_core.cluster_metadata.lag import LagKind
@@ -15,10 +13,10 @@ from aquifer_rpc.channel import connect
 
 CALLS = {
     "fates of deleted topics": lambda channel: ask_fates(channel, [KafkaUuid.random()]),
-    "quotas": lambda channel: GrpcAccessStore(channel).sync_quotas(None),
+    "quotas": lambda channel: GrpcClusterMetadata(channel).access.sync_quotas(None),
     "lag": lambda channel: GrpcGroupLag(channel).summarize(LagKind.CONSUMER, 1, {}, 10),
-    "group ids": lambda channel: GrpcGroupStateStore(channel).group_ids(),
-    "group": lambda channel: GrpcGroupStateStore(channel).get("g"),
+    "group ids": lambda channel: GrpcClusterMetadata(channel).group_states.group_ids(),
+    "group": lambda channel: GrpcClusterMetadata(channel).group_states.get("g"),
     "claim of an id": lambda channel: GrpcClusterMetadata(channel).claim_broker_id(1, "i", "lock"),
     "changes of a source": lambda channel: SourceClient(channel, []).changes(0),
 }

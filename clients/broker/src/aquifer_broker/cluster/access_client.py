@@ -8,7 +8,8 @@ from aquifer_core.bounds.access import ACCESS_CHANGE
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.client.call_limit import CallLimit
+from aquifer_rpc.client.calls import call_stream, call_unary, limited
 from aquifer_rpc.convert.access import (
     acl_from_pb,
     acl_to_pb,
@@ -24,8 +25,9 @@ _DEADLINE_S: Final = 20.0
 class GrpcAccessStore:
     """Implements `AccessStore`."""
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: Channel, changes: CallLimit) -> None:
         self._stub = AccessControlServiceStub(channel)
+        self._changes = limited(self._stub, changes)
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
         request = pb.SyncAccessControlRequest(seen_version=seen_version, cached=cached)
@@ -54,7 +56,7 @@ class GrpcAccessStore:
             ],
         )
         ACCESS_CHANGE.check(request.ByteSize())
-        await call_unary(self._stub.AlterAccessControl, request, deadline_s=_DEADLINE_S)
+        await call_unary(self._changes.AlterAccessControl, request, deadline_s=_DEADLINE_S)
 
     async def sync_quotas(self, cached_version: int | None) -> QuotaState | None:
         request = pb.SyncClientQuotasRequest(cached_version=cached_version)
@@ -69,4 +71,4 @@ class GrpcAccessStore:
             changes=[quota_to_pb(*change) for change in changes.items()]
         )
         ACCESS_CHANGE.check(request.ByteSize())
-        await call_unary(self._stub.AlterClientQuotas, request, deadline_s=_DEADLINE_S)
+        await call_unary(self._changes.AlterClientQuotas, request, deadline_s=_DEADLINE_S)

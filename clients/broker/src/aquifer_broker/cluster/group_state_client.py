@@ -9,10 +9,11 @@ from aquifer_core.cluster_metadata.groups import ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.client.calls import call_unary, limited
 from aquifer_rpc.convert.cluster import coordination_to_pb
 from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_pages
+from aquifer_rpc.metadata_calls import MetadataCalls
 
 _DEADLINE_S: Final = 5.0
 
@@ -20,8 +21,10 @@ _DEADLINE_S: Final = 5.0
 class GrpcGroupStateStore:
     """Implements GroupStateStore."""
 
-    def __init__(self, channel: Channel) -> None:
-        self._stub = GroupStateServiceStub(channel)
+    def __init__(self, channel: Channel, calls: MetadataCalls) -> None:
+        stub = GroupStateServiceStub(channel)
+        self._calls = calls
+        self._stub, self._changes = limited(stub, calls.singles), limited(stub, calls.changes)
 
     async def group_ids(self) -> list[str]:
         return await read_pages(
@@ -46,7 +49,10 @@ class GrpcGroupStateStore:
             expected_version=expected_version,
             coordinator=coordination_to_pb(coordination),
         )
-        await call_unary(self._stub.PutGroupState, request, deadline_s=_DEADLINE_S)
+        if group.version:
+            await self._calls.write("put_group_state", request, self._stub.PutGroupState)
+        else:
+            await call_unary(self._changes.PutGroupState, request, deadline_s=_DEADLINE_S)
 
     async def shares(self, group_id: str) -> list[ShareState]:
         states = await read_pages(
@@ -70,7 +76,7 @@ class GrpcGroupStateStore:
                 group_id=group_id, states=page, coordinator=coordination_to_pb(coordination)
             )
             deadline_s = _DEADLINE_S + len(page) / PAGE_SIZE
-            await call_unary(self._stub.ResetShareStates, request, deadline_s=deadline_s)
+            await call_unary(self._changes.ResetShareStates, request, deadline_s=deadline_s)
 
     async def claim_share(
         self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int
@@ -95,4 +101,4 @@ class GrpcGroupStateStore:
             sequence=sequence,
             is_first=is_first,
         )
-        await call_unary(self._stub.WriteShareState, request, deadline_s=_DEADLINE_S)
+        await self._calls.write("write_share_state", request, self._stub.WriteShareState)

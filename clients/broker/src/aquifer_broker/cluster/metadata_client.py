@@ -11,7 +11,7 @@ from aquifer_core.cluster_metadata.lag import EndOffsets, LagKind, LagSummary
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
+from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary, limited
 from aquifer_rpc.cluster_manifests import ManifestWaits
 from aquifer_rpc.cluster_parts import decoded_update, watch_request, whole_changes
 from aquifer_rpc.convert.cluster import (
@@ -29,6 +29,7 @@ from aquifer_rpc.convert.cluster import (
     topic_result_from_pb,
 )
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets, read_pages
+from aquifer_rpc.metadata_calls import MetadataCalls
 from aquifer_rpc.transaction_client import GrpcTransactionLog
 
 from aquifer_broker.cluster.access_client import GrpcAccessStore
@@ -52,13 +53,17 @@ class GrpcClusterMetadata:
 
     def __init__(self, channel: Channel, *, deadline_s: float = 30.0) -> None:
         self._channel = channel
+        self.calls = calls = MetadataCalls(channel)
         self._stub = ClusterMetadataServiceStub(channel)
+        """For the broker's own calls, which no client can multiply."""
+        self._singles = limited(self._stub, calls.singles)
+        self._changes = limited(self._stub, calls.changes)
         self._deadline_s = deadline_s
         self._lag = GrpcGroupLag(channel)
         self._manifests = ManifestWaits(channel)
-        self.access = GrpcAccessStore(channel)
-        self.group_states = GrpcGroupStateStore(channel)
-        self.transactions = GrpcTransactionLog(channel)
+        self.access = GrpcAccessStore(channel, calls.changes)
+        self.group_states = GrpcGroupStateStore(channel, calls)
+        self.transactions = GrpcTransactionLog(channel, calls)
 
     async def await_manifest(self) -> None:
         await self._manifests.wait()
@@ -87,6 +92,7 @@ class GrpcClusterMetadata:
         answer = await call_unary(
             self._stub.RegisterBroker, request, deadline_s=_LEADERSHIP_DEADLINE_S
         )
+        self.calls.level = answer.cluster_level
         return topology.Lease(
             cluster_id=answer.cluster_id, broker_epoch=answer.broker_epoch, lease_ms=answer.lease_ms
         )
@@ -94,6 +100,7 @@ class GrpcClusterMetadata:
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> int:
         request = pb.HeartbeatRequest(broker_id=broker_id, broker_epoch=broker_epoch)
         answer = await call_unary(self._stub.Heartbeat, request, deadline_s=_LEASE_DEADLINE_S)
+        self.calls.level = answer.cluster_level
         return answer.lease_ms
 
     async def unregister_broker(self, broker_id: int, broker_epoch: int) -> None:
@@ -102,7 +109,7 @@ class GrpcClusterMetadata:
 
     async def remove_broker(self, broker_id: int) -> None:
         request = pb.RemoveBrokerRequest(broker_id=broker_id)
-        await call_unary(self._stub.RemoveBroker, request, deadline_s=_LEADERSHIP_DEADLINE_S)
+        await call_unary(self._changes.RemoveBroker, request, deadline_s=_LEADERSHIP_DEADLINE_S)
 
     async def watch(
         self, from_version: int, *, on_part: Callable[[], None] | None = None
@@ -118,7 +125,9 @@ class GrpcClusterMetadata:
         request = pb.DescribeConfigsRequest(
             resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER, accepts_omissions=True
         )
-        answer = await call_unary(self._stub.DescribeConfigs, request, deadline_s=self._deadline_s)
+        answer = await call_unary(
+            self._singles.DescribeConfigs, request, deadline_s=self._deadline_s
+        )
         return {key: int(value) for key, value in answer.topic_defaults.configs.items()}
 
     async def create_topics(
@@ -127,13 +136,13 @@ class GrpcClusterMetadata:
         request = pb.CreateTopicsRequest(
             topics=map(new_topic_to_pb, topics), validate_only=validate_only
         )
-        return await self._change_topics(self._stub.CreateTopics, request)
+        return await self._change_topics(self._changes.CreateTopics, request)
 
     async def delete_topics(
         self, names: Sequence[str], topic_ids: Sequence[KafkaUuid] = ()
     ) -> list[topology.TopicResult]:
         request = pb.DeleteTopicsRequest(names=names, topic_ids=map(str, topic_ids))
-        return await self._change_topics(self._stub.DeleteTopics, request)
+        return await self._change_topics(self._changes.DeleteTopics, request)
 
     async def create_partitions(
         self, topics: Sequence[topology.NewPartitions], *, validate_only: bool = False
@@ -141,7 +150,7 @@ class GrpcClusterMetadata:
         request = pb.CreatePartitionsRequest(
             topics=map(new_partitions_to_pb, topics), validate_only=validate_only
         )
-        return await self._change_topics(self._stub.CreatePartitions, request)
+        return await self._change_topics(self._changes.CreatePartitions, request)
 
     async def alter_configs(
         self,
@@ -157,7 +166,7 @@ class GrpcClusterMetadata:
             changes=map(config_change_to_pb, changes),
             validate_only=validate_only,
         )
-        await call_unary(self._stub.AlterConfigs, request, deadline_s=self._deadline_s)
+        await call_unary(self._changes.AlterConfigs, request, deadline_s=self._deadline_s)
 
     async def change_isrs(
         self, changes: Sequence[topology.IsrChange]
@@ -184,7 +193,9 @@ class GrpcClusterMetadata:
         request = pb.ElectLeadersRequest(
             partitions=_partitions(partitions), unclean=unclean, per_partition=True
         )
-        response = await call_unary(self._stub.ElectLeaders, request, deadline_s=self._deadline_s)
+        response = await call_unary(
+            self._changes.ElectLeaders, request, deadline_s=self._deadline_s
+        )
         return [partition_result_from_pb(result) for result in response.results]
 
     async def reassign(
@@ -198,7 +209,7 @@ class GrpcClusterMetadata:
             per_partition=True,
         )
         response = await call_unary(
-            self._stub.ReassignPartitions, request, deadline_s=self._deadline_s
+            self._changes.ReassignPartitions, request, deadline_s=self._deadline_s
         )
         return [partition_result_from_pb(result) for result in response.results]
 
@@ -225,9 +236,10 @@ class GrpcClusterMetadata:
             offsets=map(group_offset_to_pb, offsets),
             coordinator=coordination_to_pb(coordination),
         )
-        await call_unary(
-            self._stub.CommitOffsets,
+        await self.calls.write(
+            "commit_offsets",
             request,
+            self._singles.CommitOffsets,
             deadline_s=_OFFSETS_DEADLINE_S + len(offsets) / PAGE_SIZE,
         )
 
@@ -235,12 +247,14 @@ class GrpcClusterMetadata:
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
     ) -> list[topology.GroupOffset]:
         named = _partitions(partitions)
-        found = await read_offsets(self._stub, group_id, named, _OFFSETS_DEADLINE_S)
+        found = await read_offsets(self._singles, group_id, named, _OFFSETS_DEADLINE_S)
         return [group_offset_from_pb(offset) for offset in found]
 
     async def has_offsets(self, group_id: str) -> bool:
         request = pb.FetchOffsetsRequest(group_id=group_id, page_size=1)
-        answer = await call_unary(self._stub.FetchOffsets, request, deadline_s=_OFFSETS_DEADLINE_S)
+        answer = await call_unary(
+            self._singles.FetchOffsets, request, deadline_s=_OFFSETS_DEADLINE_S
+        )
         return bool(answer.offsets)
 
     async def delete_offsets(
@@ -255,7 +269,7 @@ class GrpcClusterMetadata:
                 partitions=page,
                 coordinator=coordination_to_pb(coordination),
             )
-            await call_unary(self._stub.DeleteOffsets, request, deadline_s=_OFFSETS_DEADLINE_S)
+            await call_unary(self._changes.DeleteOffsets, request, deadline_s=_OFFSETS_DEADLINE_S)
 
     async def due_offsets(self, expiry_time_ms: int, retention_ms: int) -> list[DueOffsets]:
         found = await read_pages(
@@ -291,7 +305,7 @@ class GrpcClusterMetadata:
         return deleted
 
     async def list_groups(self) -> list[str]:
-        return await read_group_ids(self._stub, _OFFSETS_DEADLINE_S)
+        return await read_group_ids(self._singles, _OFFSETS_DEADLINE_S)
 
     async def _change_topics(self, method: Any, request: Any) -> list[topology.TopicResult]:
         """Makes a call that is not idempotent, and so is not retried."""

@@ -44,6 +44,11 @@ class ClusterLevel(IntEnum):
         """Whether storage services write the manifests that requests wait for, and coordinators mirror the rounds that the database does not protect."""
         return self >= ClusterLevel.RELEASE_0_8
 
+    @property
+    def batches_writes(self) -> bool:
+        """Whether every metadata service serves `WriteBatch`."""
+        return self >= ClusterLevel.RELEASE_0_8
+
 
 LATEST_LEVEL: Final = max(ClusterLevel)
 """The highest level that this release supports, and that of a new cluster."""

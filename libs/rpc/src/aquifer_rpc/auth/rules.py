@@ -250,6 +250,7 @@ _SERVICES: Final = {
         "StageOffsets": Rule(_BROKER),
         "ListPendingOffsets": Rule(_BROKER),
     },
+    "aquifer.metadata.v1.WriteBatchService": {"WriteBatch": Rule(_BROKER)},
     "aquifer.metadata.v1.ClusterRecoveryService": {
         "DescribeRecovery": Rule(_ANY),
         # Returns the ACLs.

@@ -196,9 +196,18 @@ class GroupStore(Protocol):
     """
 
     async def commit(
-        self, group_id: str, offsets: Sequence[GroupOffset], coordinator: Coordination | None
-    ) -> None:
-        """Stores offsets atomically; unfenced if no coordinator is given."""
+        self,
+        group_id: str,
+        offsets: Sequence[GroupOffset],
+        coordinator: Coordination | None,
+        *,
+        may_wait: bool = True,
+    ) -> bool:
+        """Stores offsets atomically; unfenced if no coordinator is given.
+
+        Returns:
+            False if they are stored, but must not be acknowledged before a repeat that `may_wait` for the bucket.
+        """
 
     async def fetch(
         self,

@@ -64,9 +64,7 @@ class AwaitingGuard:
 
     async def unary[T](self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
         response = await self._inner.unary(call, handle)
-        if call.name == "WriteShareState" and call.request.is_first:
-            await self._manifests.secure_position()
-        elif await self._must_wait(call.name, call.request, response):
+        if await self._must_wait(call.name, call.request, response):
             await self._manifests.wait(_time_to_wait_s(call.context))
         return response
 

@@ -10,6 +10,8 @@ from aquifer_rpc.convert.cluster import coordination_of
 from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
 from aquifer_rpc.group_pages import first_page, rows_to_read
 
+from aquifer_metadata.domain.recovery.awaited import AwaitedManifests
+
 
 class PagedGroupStateStore(GroupStateStore, Protocol):
     """A store whose lists have a fixed order and can start after an item."""
@@ -28,8 +30,9 @@ class PagedGroupStateStore(GroupStateStore, Protocol):
 class GroupStateServicer(GroupStateServiceServicer):
     """Serves a GroupStateStore."""
 
-    def __init__(self, store: PagedGroupStateStore) -> None:
+    def __init__(self, store: PagedGroupStateStore, manifests: AwaitedManifests) -> None:
         self._store = store
+        self._manifests = manifests
 
     async def ListGroupStates(
         self, request: pb.ListGroupStatesRequest, context: object
@@ -87,4 +90,6 @@ class GroupStateServicer(GroupStateServiceServicer):
     ) -> pb.WriteShareStateResponse:
         state = share_state_from_pb(request.state)
         await self._store.write_share(request.group_id, state, request.token, request.sequence)
+        if request.is_first:
+            await self._manifests.secure_position()
         return pb.WriteShareStateResponse()

@@ -451,22 +451,26 @@ class RegisterBrokerResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     LEASE_MS_FIELD_NUMBER: _builtins.int
+    CLUSTER_LEVEL_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id in Kafka's 22-character form."""
     broker_epoch: _builtins.int
     """Epoch of this registration, to be sent with heartbeats."""
     lease_ms: _builtins.int
     """Length of the lease; renew it at a third of this."""
+    cluster_level: _builtins.int
+    """The cluster level, which says what every replica serves. Zero from an earlier release."""
     def __init__(
         self,
         *,
         cluster_id: _builtins.str = ...,
         broker_epoch: _builtins.int = ...,
         lease_ms: _builtins.int = ...,
+        cluster_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "cluster_id", b"cluster_id", "lease_ms", b"lease_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_epoch", b"broker_epoch", "cluster_id", b"cluster_id", "cluster_level", b"cluster_level", "lease_ms", b"lease_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -506,19 +510,23 @@ class HeartbeatResponse(_message.Message):
 
     LEASE_MS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    CLUSTER_LEVEL_FIELD_NUMBER: _builtins.int
     lease_ms: _builtins.int
     """Length of the lease from now."""
     version: _builtins.int
     """Version of the cluster metadata now."""
+    cluster_level: _builtins.int
+    """As in `RegisterBrokerResponse`."""
     def __init__(
         self,
         *,
         lease_ms: _builtins.int = ...,
         version: _builtins.int = ...,
+        cluster_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lease_ms", b"lease_ms", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_level", b"cluster_level", "lease_ms", b"lease_ms", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,6 +1,6 @@
 """gRPC servicer of ClusterMetadataService."""
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, replace
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
@@ -57,8 +57,9 @@ class ClusterStores:
 class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     """Serves the cluster's state."""
 
-    def __init__(self, stores: ClusterStores) -> None:
+    def __init__(self, stores: ClusterStores, level: Callable[[], int]) -> None:
         self._stores = stores
+        self._level = level
         self._watch_messages = ClusterWatchMessages(stores.watch)
 
     async def AllocateBrokerId(
@@ -87,14 +88,19 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
             broker = replace(broker, topic_defaults=dict(request.topic_defaults.configs))
         lease = await self._stores.brokers.register(broker)
         return pb.RegisterBrokerResponse(
-            cluster_id=lease.cluster_id, broker_epoch=lease.broker_epoch, lease_ms=lease.lease_ms
+            cluster_id=lease.cluster_id,
+            broker_epoch=lease.broker_epoch,
+            lease_ms=lease.lease_ms,
+            cluster_level=self._level(),
         )
 
     async def Heartbeat(
         self, request: pb.HeartbeatRequest, context: object
     ) -> pb.HeartbeatResponse:
         lease = await self._stores.brokers.heartbeat(request.broker_id, request.broker_epoch)
-        return pb.HeartbeatResponse(lease_ms=lease.lease_ms, version=lease.version)
+        return pb.HeartbeatResponse(
+            lease_ms=lease.lease_ms, version=lease.version, cluster_level=self._level()
+        )
 
     async def UnregisterBroker(
         self, request: pb.UnregisterBrokerRequest, context: object

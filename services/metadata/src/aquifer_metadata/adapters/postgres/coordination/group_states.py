@@ -1,19 +1,23 @@
 """Membership of groups, and delivery state of share partitions."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid
-from sqlalchemy import Insert, Row, delete, exists, literal, or_, select, tuple_, update
-from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy import Insert, Row, bindparam, delete, exists, literal, or_, select, text, tuple_
+from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.client_text import ClientText
 from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of
-from aquifer_metadata.adapters.postgres.coordination.groups import check_coordination
+from aquifer_metadata.adapters.postgres.coordination.fencing import (
+    FencedBatches,
+    check_coordination,
+)
 from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import group_state, share_state, topic_partition
@@ -22,13 +26,35 @@ _SHARE = share_state.c
 _KEY = ("group_id", "topic_id", "partition")
 # The other rows only record that a partition existed when the group began to read its topic.
 _IS_USED = or_(_SHARE.start_offset >= 0, _SHARE.token != 0, _SHARE.sequence != 0)
+_IDS = bindparam("ids", type_=ARRAY(ClientText))
+# It locks a row even if its group is new.
+_LOCK = (
+    text("""
+INSERT INTO group_state AS stored (group_id, version, document) SELECT unnest(:ids), 0, ''
+ON CONFLICT (group_id) DO UPDATE SET version = stored.version RETURNING group_id, version
+""")
+    .bindparams(_IDS)
+    .columns(group_state.c.group_id, group_state.c.version)
+)
+_PUT = text("""
+UPDATE group_state stored SET version = given.version, document = given.document
+FROM unnest(:ids, CAST(:versions AS bigint[]), CAST(:documents AS text[])) given (group_id, version, document)
+WHERE stored.group_id = given.group_id
+""").bindparams(_IDS)
+
+
+class _Put(NamedTuple):
+    group_id: str
+    group: StoredGroup
+    expected_version: int
 
 
 class SqlGroupStateStore:
-    """Implements `GroupStateStore`. A write checks its fence last, while it holds its rows."""
+    """Implements `GroupStateStore`."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        self._puts = FencedBatches(database, _put_groups)
         self._share_updates = BatchedUpdate(
             database,
             share_state,
@@ -54,25 +80,16 @@ class SqlGroupStateStore:
     async def put(
         self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
     ) -> None:
-        is_group = group_state.c.group_id == group_id
-        # Locks the row even if the group is new.
-        lock = (
-            insert(group_state)
-            .values(group_id=group_id, version=0, document="")
-            .on_conflict_do_update(
-                index_elements=["group_id"], set_={"version": group_state.c.version}
-            )
-            .returning(group_state.c.version)
-        )
+        put = _Put(group_id, group, expected_version)
+        if group.version:
+            await self._puts.write(put, coordination)
+            return
 
         async def work(connection: AsyncConnection) -> None:
-            if await connection.scalar(lock) not in (expected_version, group.version):
-                raise ConcurrentUpdateError(f"group {group_id!r} has changed; read it again")
-            if group.version:
-                await connection.execute(update(group_state).where(is_group), group._asdict())
-            else:
-                await connection.execute(delete(group_state).where(is_group))
-                await connection.execute(delete(share_state).where(_SHARE.group_id == group_id))
+            for error in filter(None, await _put_groups(connection, [put])):
+                raise error
+            await connection.execute(delete(group_state).where(group_state.c.group_id == group_id))
+            await connection.execute(delete(share_state).where(_SHARE.group_id == group_id))
             await check_coordination(connection, coordination)
 
         await self._database.write(work)
@@ -142,10 +159,33 @@ class SqlGroupStateStore:
     async def write_share(
         self, group_id: str, state: ShareState, token: int, sequence: int, *, is_first: bool = False
     ) -> None:
-        del is_first  # The service's guard waits for the bucket.
+        del is_first  # The servicer waits for the bucket.
         row = _key(group_id, state) | _values(state) | {"token": token, "sequence": sequence}
         if not await self._share_updates.replace(row):
             raise ConcurrentUpdateError(f"the share state of {group_id!r} was reset or claimed")
+
+
+async def _put_groups(
+    connection: AsyncConnection, puts: Sequence[_Put]
+) -> list[ConcurrentUpdateError | None]:
+    locked = await connection.execute(_LOCK, {"ids": sorted({put.group_id for put in puts})})
+    versions = {row.group_id: row.version for row in locked}
+    groups: dict[str, StoredGroup] = {}
+    errors: list[ConcurrentUpdateError | None] = []
+    for group_id, group, expected_version in puts:
+        if versions[group_id] in (expected_version, group.version):
+            versions[group_id], groups[group_id] = group.version, group
+            errors.append(None)
+        else:
+            errors.append(ConcurrentUpdateError(f"group {group_id!r} has changed; read it again"))
+    if not any(errors):
+        values = {
+            "ids": list(groups),
+            "versions": [group.version for group in groups.values()],
+            "documents": [group.document for group in groups.values()],
+        }
+        await connection.execute(_PUT, values)
+    return errors
 
 
 def _note_partitions(group_id: str, topic_id: KafkaUuid) -> Insert:

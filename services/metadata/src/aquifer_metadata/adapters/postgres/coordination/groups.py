@@ -1,6 +1,7 @@
 """Offsets of consumer groups."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset, TopicPartition
@@ -10,30 +11,33 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import names_one_of, to_uuid
 from aquifer_metadata.adapters.postgres.coordination import offset_expiry
+from aquifer_metadata.adapters.postgres.coordination.fencing import (
+    FencedBatches,
+    check_coordination,
+)
 from aquifer_metadata.adapters.postgres.coordination.group_rewind import without_lost_records
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import group_offset, topic, topic_partition
-from aquifer_metadata.domain.coordination import check_coordinator
 
-_REGISTRATIONS = text("""
-SELECT max(broker_epoch) FILTER (WHERE alive AND broker_id = :broker_id) AS live_epoch,
-  greatest(max(broker_epoch), (SELECT removed_broker_epoch FROM cluster), 0) AS newest_epoch FROM broker
-""")
 _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms", "retention_ms")
 _REPLACED = (*_VALUES, "topic_id", "retained_from_ms")
 _COLUMNS = ("group_id", "topic", "partition", *_REPLACED)
 # One statement for all rows, because each statement fires the triggers that mark changes.
 # A rebuild that undoes an offset which only rises makes its group repeat records. One that undoes any other makes the group skip some.
-_COMMIT = text(f"""
+_COMMIT = (
+    text(f"""
 WITH stored AS (
   INSERT INTO group_offset AS o ({", ".join(f'"{name}"' for name in _COLUMNS)}, is_exposed)
   SELECT *, true FROM unnest({", ".join(f":{name}" for name in _COLUMNS)})
   ON CONFLICT (group_id, topic, partition) DO UPDATE SET {", ".join(f'"{name}" = excluded."{name}"' for name in _REPLACED)},
     is_exposed = nullif(o.is_exposed OR excluded."offset" < o."offset" OR (o."offset" < 0 AND excluded."offset" >= 0)
       OR o.topic_id <> excluded.topic_id, false)
-  RETURNING is_exposed)
-SELECT bool_or(is_exposed) FROM stored
-""").bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _COLUMNS))
+  RETURNING group_id, topic, partition, is_exposed)
+SELECT group_id, topic, partition FROM stored WHERE is_exposed
+""")
+    .bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _COLUMNS))
+    .columns(group_offset.c.group_id, group_offset.c.topic, group_offset.c.partition)
+)
 _KEY = ("group_id", "topic", "partition", "offset")
 _SECURED = text(f"""
 UPDATE group_offset SET is_exposed = NULL WHERE ctid = ANY (ARRAY(
@@ -52,53 +56,52 @@ _RESUMED_AT = (
 )
 
 
+class Exposure(Protocol):
+    """Says whether a rebuild could undo a group's position, and waits until none can. `AwaitedManifests` implements it."""
+
+    async def is_exposed(self) -> bool:
+        """Returns whether the loss of the database's machine could undo the commits so far."""
+
+    async def secure_position(self) -> None:
+        """Returns once no rebuild would undo what is committed."""
+
+
+class _Commit(NamedTuple):
+    group_id: str
+    offsets: Sequence[GroupOffset]
+
+    @property
+    def keys(self) -> list[tuple[str, str, int]]:
+        return [(self.group_id, value.topic, value.partition) for value in self.offsets]
+
+
 class SqlGroupStore:
-    """Implements `GroupStore`.
+    """Implements `GroupStore`."""
 
-    A write checks its coordinator last, while holding its row locks. Either a successor wrote
-    first, and its registration is visible, or the successor waits and writes afterwards.
-    """
-
-    def __init__(
-        self, database: Database, secure_position: Callable[[], Awaitable[None]] | None = None
-    ) -> None:
-        """`secure_position` returns once no rebuild would undo what is committed."""
-        self._secure_position = secure_position
+    def __init__(self, database: Database, exposure: Exposure | None = None) -> None:
+        self._exposure = exposure
         self._database = database
         self._due = offset_expiry.DueOffsetFinder(database)
+        self._commits = FencedBatches(database, _store_commits)
+        self._secured = FencedBatches(database, _note_secured)
 
     async def commit(
-        self, group_id: str, offsets: Sequence[GroupOffset], coordinator: Coordination | None = None
-    ) -> None:
-        """Writes the rows in a fixed order, to avoid deadlocks.
-
-        A first or a lower offset stays marked until it is secured, so that the retry of a commit that failed to secure it waits too.
-        """
-        latest = {(value.topic, value.partition): value for value in offsets}
-        if not latest:
-            return
-        rows = [
-            {
-                "group_id": group_id,
-                "topic": value.topic,
-                "partition": value.partition,
-                **{name: getattr(value, name) for name in _VALUES},
-                "topic_id": to_uuid(value.topic_id) if value.topic_id else None,
-                # Brokers that send no topic id do not store their classic groups either.
-                "retained_from_ms": value.commit_timestamp_ms if value.topic_id else None,
-            }
-            for _, value in sorted(latest.items())
-        ]
-        columns = {name: [row[name] for row in rows] for name in _COLUMNS}
-
-        async def work(connection: AsyncConnection) -> bool:
-            is_exposed = bool(await connection.scalar(_COMMIT, columns))
-            await check_coordination(connection, coordinator)
-            return is_exposed
-
-        if await self._database.write(work) and self._secure_position:
-            await self._secure_position()
-            await self._database.execute(_SECURED, {name: columns[name] for name in _KEY})
+        self,
+        group_id: str,
+        offsets: Sequence[GroupOffset],
+        coordinator: Coordination | None = None,
+        *,
+        may_wait: bool = True,
+    ) -> bool:
+        """A first or a lower offset stays marked until it is secured, so that the repeat of a commit that has not secured it waits too."""
+        commit, rows = _Commit(group_id, offsets), len(offsets)
+        if offsets and await self._commits.write(commit, coordinator, rows=rows) and self._exposure:
+            if may_wait:
+                await self._exposure.secure_position()
+            elif await self._exposure.is_exposed():
+                return False
+            await self._secured.write(commit, None, rows=rows)
+        return True
 
     async def fetch(
         self,
@@ -179,11 +182,37 @@ def _named(partitions: Sequence[TopicPartition]) -> ColumnElement[bool]:
     return names_one_of(group_offset.c.topic, group_offset.c.partition, partitions)
 
 
-async def check_coordination(
-    connection: AsyncConnection, coordination: Coordination | None
-) -> None:
-    """Fences a coordinator's write. Call it last, with the rows locked. `check_coordinator` has the rule."""
-    if coordination is None:
-        return
-    epochs = (await connection.execute(_REGISTRATIONS, {"broker_id": coordination.broker_id})).one()
-    check_coordinator(coordination, epochs.live_epoch, epochs.newest_epoch)
+async def _store_commits(connection: AsyncConnection, commits: Sequence[_Commit]) -> list[bool]:
+    """Returns whether each commit has a first or a lower offset. It writes the rows in a fixed order, to avoid deadlocks."""
+    latest = {
+        (commit.group_id, value.topic, value.partition): value
+        for commit in commits
+        for value in commit.offsets
+    }
+    keys = sorted(latest)
+    values = [latest[key] for key in keys]
+    columns = {
+        "group_id": [group_id for group_id, _, _ in keys],
+        **{
+            name: [getattr(value, name) for value in values]
+            for name in ("topic", "partition", *_VALUES)
+        },
+        "topic_id": [to_uuid(value.topic_id) if value.topic_id else None for value in values],
+        # Brokers that send no topic id do not store their classic groups either.
+        "retained_from_ms": [
+            value.commit_timestamp_ms if value.topic_id else None for value in values
+        ],
+    }
+    exposed = set(map(tuple, await connection.execute(_COMMIT, columns)))
+    return [bool(exposed) and not exposed.isdisjoint(commit.keys) for commit in commits]
+
+
+async def _note_secured(connection: AsyncConnection, commits: Sequence[_Commit]) -> list[None]:
+    rows = [
+        (commit.group_id, value.topic, value.partition, value.offset)
+        for commit in commits
+        for value in commit.offsets
+    ]
+    columns = map(list, zip(*rows, strict=True))
+    await connection.execute(_SECURED, dict(zip(_KEY, columns, strict=True)))
+    return [None] * len(commits)

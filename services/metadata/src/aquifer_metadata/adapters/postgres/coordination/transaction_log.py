@@ -1,10 +1,10 @@
 """Transaction coordinator state and pending group offsets."""
 
+import itertools
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import asdict
+from functools import partial
 from typing import Any, Final
 
-from aquifer_core.bounds.coordination import TRANSACTION_OFFSETS
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import (
     PREPARED,
@@ -15,24 +15,15 @@ from aquifer_core.cluster_metadata.transactions import (
 )
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from sqlalchemy import (
-    BigInteger,
-    ColumnElement,
-    Row,
-    bindparam,
-    case,
-    cast,
-    func,
-    select,
-    text,
-    update,
-)
+from sqlalchemy import BigInteger, ColumnElement, Row, case, cast, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.client_text import ClientText
-from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
-from aquifer_metadata.adapters.postgres.coordination.groups import check_coordination
+from aquifer_metadata.adapters.postgres.coordination.fencing import (
+    FencedBatches,
+    check_coordination,
+)
+from aquifer_metadata.adapters.postgres.coordination.pending_offsets import Staging, resolve, stage
 from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import MAX_COUNTER
@@ -67,49 +58,7 @@ _CREATE: Final = (
     .on_conflict_do_nothing()
     .returning(_COLUMNS.version)
 )
-_REPLACE: Final = (
-    update(transaction_log)
-    .where(_COLUMNS.transactional_id == bindparam("id"), _COLUMNS.version == bindparam("expected"))
-    .values(version=_COLUMNS.version + 1)
-    .returning(_COLUMNS.version)
-)
-_STAGE: Final = text("""
-INSERT INTO pending_group_offset (transactional_id, group_id, topic_id, partition, "offset", leader_epoch, metadata, commit_timestamp_ms)
-SELECT :id, :group_id, topic_id, :partition, :offset, :leader_epoch, :metadata, :commit_timestamp_ms FROM topic
-WHERE name = :topic AND topic_id = coalesce(CAST(:topic_id AS uuid), topic_id)
-ON CONFLICT (transactional_id, group_id, topic_id, partition) DO UPDATE SET "offset" = excluded."offset",
-  leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms
-""").bindparams(*(bindparam(name, type_=ClientText) for name in ("id", "group_id", "metadata")))
-_COUNT_PENDING: Final = select(func.count()).where(
-    pending_group_offset.c.transactional_id == bindparam("id")
-)
-_COMMIT: Final = """
-INSERT INTO group_offset (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id)
-SELECT group_id, name, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id
-FROM pending JOIN topic USING (topic_id) WHERE :committed ORDER BY group_id, name COLLATE "C", partition
-ON CONFLICT (group_id, topic, partition) DO UPDATE SET "offset" = excluded."offset",
-  leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms,
-  retention_ms = NULL, topic_id = excluded.topic_id
-"""
-# It returns the committed offsets of topics that were deleted during the transaction.
-_RESOLVE: Final = text(f"""
-WITH pending AS (DELETE FROM pending_group_offset WHERE transactional_id = :id RETURNING *), committed AS ({_COMMIT})
-SELECT CAST(jsonb_agg(pending) AS text) FROM pending WHERE :committed AND NOT EXISTS (SELECT FROM topic WHERE topic_id = pending.topic_id)
-""").bindparams(bindparam("id", type_=ClientText))
-_LEFT: Final = "WITH pending AS (SELECT * FROM jsonb_populate_recordset(NULL::pending_group_offset, CAST(:left AS jsonb)))"
-# The second statement covers a topic that has been restored meanwhile.
-_RESOLVE_LEFT: Final = (
-    text(f"""{_LEFT}
-UPDATE deleted_topic d SET group_offsets = (
-  SELECT jsonb_agg(saved) FROM (
-    SELECT DISTINCT ON (saved -> 'group_id', saved -> 'partition') saved FROM (
-      SELECT to_jsonb(p) - 'transactional_id' || jsonb_build_object('topic', d.name), 0 FROM pending p WHERE p.topic_id = d.topic_id
-      UNION ALL SELECT jsonb_array_elements(d.group_offsets), 1) both_kinds (saved, age)
-    ORDER BY saved -> 'group_id', saved -> 'partition', age) latest)
-WHERE topic_id IN (SELECT topic_id FROM pending)
-"""),
-    text(f"{_LEFT} {_COMMIT}"),
-)
+_IS_NEXT: Final = "stored.version = given.version - 1"
 
 
 class SqlTransactionLog:
@@ -117,9 +66,9 @@ class SqlTransactionLog:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._updates = BatchedUpdate(
-            database, transaction_log, "stored.version = given.version - 1", counter="version"
-        )
+        self._updates = BatchedUpdate(database, transaction_log, _IS_NEXT, counter="version")
+        self._decisions = FencedBatches(database, self._decide)
+        self._stagings = FencedBatches(database, stage)
 
     async def acquire(
         self, transactional_id: str, coordination: Coordination
@@ -146,28 +95,15 @@ class SqlTransactionLog:
 
     async def put(self, transaction: Transaction) -> Stored:
         expected, key = transaction.version, transaction.transactional_id
-        resolves_offsets = transaction.has_offsets and transaction.phase in PREPARED
-
-        async def work(connection: AsyncConnection) -> int | None:
-            values = transaction_values(transaction)
-            del values["version"], values["transactional_id"]
-            values |= {"id": key, "expected": expected} if expected else {"transactional_id": key}
-            version: int | None = await connection.scalar(_REPLACE if expected else _CREATE, values)
-            if version is not None and resolves_offsets:
-                # A separate statement sees the offsets whose row lock the update waited for.
-                committed = transaction.phase is TransactionPhase.PREPARE_COMMIT
-                if left := await connection.scalar(_RESOLVE, {"id": key, "committed": committed}):
-                    for statement in _RESOLVE_LEFT:
-                        await connection.execute(statement, {"left": left, "committed": True})
-            return version
-
-        if resolves_offsets or not expected:
-            written = await self._database.write(work)
+        if not expected:
+            written = await self._database.write(partial(_create, transaction))
         else:
-            row = transaction_values(transaction) | {"version": expected + 1}
-            # The batch travels as JSON, so bytea needs its text form.
-            row["last_ended"] = "\\x" + transaction.last_ended.hex()
-            written = expected + 1 if await self._updates.replace(row) else None
+            is_replaced = await (
+                self._decisions.write(transaction, None)
+                if _resolves_offsets(transaction)
+                else self._updates.replace(_next_row(transaction))
+            )
+            written = expected + 1 if is_replaced else None
         if written is None:
             raise ConcurrentUpdateError(
                 f"transactional id {key!r} is no longer at version {expected}"
@@ -197,33 +133,8 @@ class SqlTransactionLog:
         offsets: Sequence[GroupOffset],
         coordination: Coordination,
     ) -> bool:
-        ongoing = (
-            select(_COLUMNS.producer)
-            .where(
-                _is_row_of(transactional_id),
-                _COLUMNS.phase == TransactionPhase.ONGOING.value,
-                _COLUMNS.has_offsets,
-            )
-            .with_for_update(read=True)
-        )
-        rows = [
-            asdict(offset)
-            | {"id": transactional_id, "group_id": group_id}
-            | {"topic_id": to_uuid(offset.topic_id) if offset.topic_id else None}
-            for offset in offsets
-        ]
-
-        async def work(connection: AsyncConnection) -> bool:
-            if await connection.scalar(ongoing) != list(producer):
-                return False
-            if rows:
-                await connection.execute(_STAGE, rows)
-                pending = await connection.execute(_COUNT_PENDING, {"id": transactional_id})
-                TRANSACTION_OFFSETS.check(pending.scalar_one())
-            await check_coordination(connection, coordination)
-            return True
-
-        return await self._database.write(work)
+        staging = Staging(transactional_id, producer, group_id, offsets)
+        return await self._stagings.write(staging, coordination, rows=len(offsets))
 
     async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
         pending = pending_group_offset.c
@@ -231,6 +142,38 @@ class SqlTransactionLog:
             pending.group_id == group_id, pending.topic_id == topic.c.topic_id
         )
         return {(row.name, row.partition) for row in await self._database.rows(query)}
+
+    async def _decide(
+        self, connection: AsyncConnection, decided: Sequence[Transaction]
+    ) -> list[bool]:
+        replaced = await self._updates.replace_in(connection, map(_next_row, decided))
+        decisions = {
+            each.transactional_id: each.phase is TransactionPhase.PREPARE_COMMIT
+            for each in itertools.compress(decided, replaced)
+        }
+        # A separate statement sees the offsets whose row lock the update has waited for.
+        await resolve(connection, decisions)
+        return replaced
+
+
+async def _create(transaction: Transaction, connection: AsyncConnection) -> int | None:
+    values = transaction_values(transaction)
+    del values["version"]
+    version: int | None = await connection.scalar(_CREATE, values)
+    return version
+
+
+def _resolves_offsets(transaction: Transaction) -> bool:
+    return transaction.has_offsets and transaction.phase in PREPARED
+
+
+def _next_row(transaction: Transaction) -> dict[str, Any]:
+    """Returns the row that replaces a transaction's. It travels as JSON, so bytea needs its text form."""
+    changed = {
+        "version": transaction.version + 1,
+        "last_ended": "\\x" + transaction.last_ended.hex(),
+    }
+    return transaction_values(transaction) | changed
 
 
 def _is_row_of(transactional_id: str) -> ColumnElement[bool]:

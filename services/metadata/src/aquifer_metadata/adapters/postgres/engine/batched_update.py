@@ -1,7 +1,8 @@
 """Updates many rows in one statement, and group commit of conditional single-row updates."""
 
 import json
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from aquifer_core.errors import InvalidRequestError
@@ -67,18 +68,25 @@ class BatchedUpdate:
 
         After False, read the row again: an interrupted batch is repeated, and its first attempt may have committed.
         """
+        return await self._batcher.answer(self._encoded(row))
+
+    async def replace_in(
+        self, connection: AsyncConnection, rows: Iterable[Mapping[str, Any]]
+    ) -> list[bool]:
+        """Replaces rows within the caller's transaction, and returns which it has."""
+        return await self._update(list(map(self._encoded, rows)), connection)
+
+    def _encoded(self, row: Mapping[str, Any]) -> str:
         dialect = self._database.engine.dialect
         texts = {
             name: kind.process_bind_param(row[name], dialect)
             for name, kind in self._client_texts.items()
         }
-        return await self._batcher.answer(
-            json.dumps({**row, **texts}, default=str, ensure_ascii=False)
-        )
+        return json.dumps({**row, **texts}, default=str, ensure_ascii=False)
 
     async def _execute(self, rows: Sequence[str]) -> list[bool]:
-        async def work(connection: AsyncConnection) -> set[int]:
-            return set(await connection.scalars(self._statement, {"rows": f"[{','.join(rows)}]"}))
+        return await self._database.write_once(partial(self._update, rows))
 
-        written = await self._database.write_once(work)
+    async def _update(self, rows: Sequence[str], connection: AsyncConnection) -> list[bool]:
+        written = set(await connection.scalars(self._statement, {"rows": f"[{','.join(rows)}]"}))
         return [number in written for number in range(1, len(rows) + 1)]

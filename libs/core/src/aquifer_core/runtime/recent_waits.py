@@ -1,0 +1,29 @@
+"""Says how long a process has lately waited for one of its dependencies."""
+
+import statistics
+import time
+from collections import deque
+from typing import Final
+
+WINDOW_S: Final = 15.0
+_MIN_SAMPLES: Final = 3
+_SAMPLE_GAP_S: Final = 0.05
+
+
+class RecentWaits:
+    """Keeps at most twenty waits a second, so that a burst of quick ones cannot outvote a long slow period."""
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[float, float]] = deque(maxlen=round(WINDOW_S / _SAMPLE_GAP_S))
+
+    def note(self, wait_s: float) -> None:
+        """Takes a wait that has just ended, whatever its outcome."""
+        now_s = time.monotonic()
+        if not self._samples or now_s - self._samples[-1][0] >= _SAMPLE_GAP_S:
+            self._samples.append((now_s, wait_s))
+
+    def median_s(self) -> float | None:
+        """Returns the median of the last 15 s, or None if there were too few waits to tell."""
+        since_s = time.monotonic() - WINDOW_S
+        waits_s = [wait_s for ended_s, wait_s in self._samples if ended_s >= since_s]
+        return statistics.median(waits_s) if len(waits_s) >= _MIN_SAMPLES else None

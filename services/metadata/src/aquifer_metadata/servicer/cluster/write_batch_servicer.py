@@ -1,0 +1,86 @@
+"""Serves `WriteBatchService` with the servicers of the single RPCs."""
+
+import asyncio
+from contextlib import nullcontext
+from typing import Final
+
+import structlog
+from aquifer.metadata.v1 import write_batch_service_pb2 as pb
+from aquifer.metadata.v1.write_batch_service_pb2_grpc import WriteBatchServiceServicer
+from aquifer_core.bounds.services import BATCHED_WRITES
+from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
+from aquifer_rpc.convert.cluster import coordination_from_pb, group_offset_from_pb
+from aquifer_rpc.errors import to_status
+from aquifer_rpc.request_context import REQUEST_ID
+
+from aquifer_metadata.domain.ports import GroupStore
+from aquifer_metadata.servicer.group_state_servicer import GroupStateServicer
+from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
+
+logger = structlog.get_logger(__name__)
+
+_MAX_BATCHES: Final = 8
+"""Further calls wait undecoded. That bounds an iteration of the event loop, and so the time that a lease's renewal waits."""
+_STORED: Final = pb.WriteResult()
+_MUST_WAIT: Final = pb.WriteResult(must_wait=True)
+
+
+class WriteBatchServicer(WriteBatchServiceServicer):
+    """Starts all writes of a call at once, so that the stores can gather them."""
+
+    def __init__(
+        self, offsets: GroupStore, transactions: TransactionServicer, groups: GroupStateServicer
+    ) -> None:
+        self._offsets = offsets
+        self._transactions = transactions
+        self._groups = groups
+        self._turns = asyncio.Semaphore(_MAX_BATCHES)
+
+    async def WriteBatch(
+        self, request: pb.WriteBatchRequest, context: object
+    ) -> pb.WriteBatchResponse:
+        BATCHED_WRITES.check(len(request.writes))
+        may_wait = request.may_wait
+        async with nullcontext() if may_wait else self._turns:
+            outcomes = await asyncio.gather(
+                *(self._write(write, context, may_wait=may_wait) for write in request.writes),
+                return_exceptions=True,
+            )
+        # The caller retries an outage with another replica, as it would a single RPC.
+        for outcome in outcomes:
+            if isinstance(outcome, UnavailableError):
+                raise outcome
+        return pb.WriteBatchResponse(results=map(_result, outcomes))
+
+    async def _write(self, write: pb.Write, context: object, *, may_wait: bool) -> pb.WriteResult:
+        match write.WhichOneof("request"):
+            case "commit_offsets":
+                commit = write.commit_offsets
+                offsets = list(map(group_offset_from_pb, commit.offsets))
+                is_done = await self._offsets.commit(
+                    commit.group_id, offsets, coordination_from_pb(commit), may_wait=may_wait
+                )
+                return _STORED if is_done else _MUST_WAIT
+            case "put_transaction":
+                stored = await self._transactions.PutTransaction(write.put_transaction, context)
+                return pb.WriteResult(put_transaction=stored)
+            case "stage_offsets":
+                staged = await self._transactions.StageOffsets(write.stage_offsets, context)
+                return pb.WriteResult(stage_offsets=staged)
+            case "put_group_state" if write.put_group_state.version:
+                await self._groups.PutGroupState(write.put_group_state, context)
+                return _STORED
+            case "write_share_state":
+                if write.write_share_state.is_first and not may_wait:
+                    return _MUST_WAIT
+                await self._groups.WriteShareState(write.write_share_state, context)
+                return _STORED
+        raise InvalidRequestError("a batch cannot have this write; send it with its own RPC")
+
+
+def _result(outcome: pb.WriteResult | BaseException) -> pb.WriteResult:
+    if not isinstance(outcome, BaseException):
+        return outcome
+    if not isinstance(outcome, AquiferError):
+        logger.error("batched_write_failed", exc_info=outcome)
+    return pb.WriteResult(error=to_status(outcome, REQUEST_ID.get()).SerializeToString())
