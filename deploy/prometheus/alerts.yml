@@ -165,6 +165,14 @@ groups:
           summary: "a replica is down or cannot be reached: {{ $labels.aquifer_finding_code }}"
           description: "A coordinator is down, or callers cannot reach a replica. `aquifer status` names them."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
+      - alert: AquiferBottleneck
+        expr: max by (aquifer_finding_code) (aquifer_health_findings{aquifer_finding_code="bottleneck"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the cluster is overloaded, and clients wait"
+          description: "One stage limits the cluster, so clients wait. `aquifer status` names the stage, and says what helps."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferLinkBehind
         expr: max by (aquifer_finding_code) (aquifer_health_findings{aquifer_finding_code=~"link_behind|link_too_late"}) > 0
         for: 10m

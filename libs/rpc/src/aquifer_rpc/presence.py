@@ -1,10 +1,10 @@
-"""Tells the metadata service that a process runs, whom it cannot reach, and that it stops on purpose."""
+"""Tells the metadata service that a process runs, how busy it is, whom it cannot reach, and that it stops on purpose."""
 
 import asyncio
 import secrets
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 import structlog
@@ -12,7 +12,7 @@ from aquifer.metadata.v1.roster_service_pb2 import DescribeRosterRequest, Report
 from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
-from aquifer_core.health.roster import RUNNING, STOPPED, Callee, Replica
+from aquifer_core.health.roster import RUNNING, STOPPED, Callee, Load, Replica
 from aquifer_core.upgrade.level import is_too_old
 
 from aquifer_rpc.channel import Channel
@@ -20,6 +20,7 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.convert.health import replica_from_pb, replica_to_pb
 from aquifer_rpc.process.addresses import own_addresses
+from aquifer_rpc.process.load_meter import LoadMeter
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 
@@ -44,29 +45,32 @@ async def present(
     name: str = "",
     aliases: Sequence[str] = (),
     on_too_old: Callable[[AquiferError], None] | None = None,
+    waits: Callable[[], Load] = Load,
 ) -> AsyncIterator[None]:
     """Reports a process while the context is open. Leaving it without an exception reports an orderly stop, which waits up to 2 s.
 
     `on_too_old` gets the refusal if the cluster level is above this release's. A broker needs none, because its claim and its
-    registration are refused too.
+    registration are refused too. `waits` returns the process's load, apart from `busy`.
     """
     process_id, addresses = secrets.randbits(63), await own_addresses(address)
     name = name or f"{service} at {addresses[0]}"
     host, known_as = socket.gethostname(), (*addresses, *aliases)
     own = Replica(service, name, host, known_as, peers.zone, version=__version__)
     send = metadata if callable(metadata) else _through(metadata)
+    meter = LoadMeter(service)
 
     async def report() -> None:
         lost = peers.unreachable(_UNREACHABLE_S)[:_MAX_CALLEES]
         callees = tuple(Callee(peer.service, peer.address, peer.cause[-100:]) for peer in lost)
+        load = waits()._replace(busy=meter.busy)
         try:
-            await send(process_id, own._replace(state=state(), unreachable=callees))
+            await send(process_id, own._replace(state=state(), unreachable=callees, load=load))
         except AquiferError as error:
             if on_too_old is None or not is_too_old(error):
                 raise
             on_too_old(error)
 
-    async with SupervisedLoop("presence", report, interval_s=_INTERVAL_S, backoff_max_s=2.0):
+    async with meter, SupervisedLoop("presence", report, interval_s=_INTERVAL_S, backoff_max_s=2.0):
         yield
     with suppress(AquiferError, TimeoutError):
         async with asyncio.timeout(_INTERVAL_S):
@@ -75,14 +79,26 @@ async def present(
 
 @asynccontextmanager
 async def serving(
-    server: GrpcServer, service: str, metadata: Channel | Report | None, peers: Peers
+    server: GrpcServer,
+    service: str,
+    metadata: Channel | Report | None,
+    peers: Peers,
+    waits: Callable[[], Load] = Load,
 ) -> AsyncIterator[GrpcServer]:
     """Runs a service's server, and reports it if there is a metadata service."""
     async with (
         server,
-        present(metadata, service, server.address, peers, server.state, on_too_old=server.fail)
+        present(
+            metadata,
+            service,
+            server.address,
+            peers,
+            server.state,
+            on_too_old=server.fail,
+            waits=waits,
+        )
         if metadata
-        else nullcontext(),
+        else LoadMeter(service),
     ):
         yield server
 

@@ -57,6 +57,7 @@ from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
 )
 from aquifer.metadata.v1.write_batch_service_pb2_grpc import add_WriteBatchServiceServicer_to_server
 from aquifer_core.bounds.services import REPLICA_WATCHES
+from aquifer_core.health.roster import Load
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.dependency_health import DATABASE, DATABASE_LOGIN
@@ -260,7 +261,13 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         for loop in _serve_diskless(settings, server, database, signal, journal):
             await stack.enter_async_context(loop)
         yield await stack.enter_async_context(
-            serving(server, "metadata", attendance.report, Peers(settings.zone))
+            serving(
+                server,
+                "metadata",
+                attendance.report,
+                Peers(settings.zone),
+                lambda: Load(database_wait_s=database.commit_wait_s),
+            )
         )
 
 

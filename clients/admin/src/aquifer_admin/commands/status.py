@@ -178,6 +178,7 @@ async def status(session: Session) -> Report:
         *finding_lines(health.findings),
         *notices,
         *_tables(health, document),
+        *filter(None, [health.roster.load_text]),
         *durability,
         *level,
     )
@@ -208,7 +209,7 @@ def _read_replica_tables(replica: ReadReplicaState) -> Iterator[RenderableType]:
 
 def _replica_document(replica: Replica) -> Document:
     keys = ("service", "address", "host", "zone", "state", "version", "level", "reported_ago_ms")
-    return {key: getattr(replica, key) for key in keys}
+    return {key: getattr(replica, key) for key in keys} | {"load": replica.load._asdict()}
 
 
 def _service_document(service: ServiceState, roster: Roster) -> Document:

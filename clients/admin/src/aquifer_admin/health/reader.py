@@ -284,7 +284,7 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
         replicas.replica_findings(health.unhealthy),
         replicas.move_findings(health.moves),
         wal,
-        producers,
+        () if health.roster.has_bottleneck else producers,
         consumers,
         sign_in,
     )

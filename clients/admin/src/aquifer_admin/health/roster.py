@@ -16,6 +16,7 @@ from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import ServiceState, State, connect_error
 from aquifer_admin.services.metadata import Metadata
 
+_BUSIEST: Final = 3
 _CONNECT_S: Final = 1.0
 _ADDRESS_KEPT_MS: Final = 3_600_000
 """After this time, whatever listens at the address of a silent replica may well be another program."""
@@ -58,6 +59,19 @@ class Roster:
             if row not in dict(self.probed) and row.state != STOPPED and row.service != "broker"
             if row.service != "coordinator" or row.state == SILENT
         ]
+
+    @property
+    def has_bottleneck(self) -> bool:
+        """Whether a stage of the cluster is slow, so that no client is to blame for falling behind."""
+        return any(finding.code == FindingCode.BOTTLENECK for finding in self.findings)
+
+    @property
+    def load_text(self) -> str:
+        """Says how busy the busiest processes are. It is empty if none has reported that."""
+        running = [row for row in self.replicas if not row.is_gone and row.load.busy]
+        running.sort(key=lambda row: -row.load.busy)
+        shares = ", ".join(f"{row.name} ({row.load.busy:.0%})" for row in running[:_BUSIEST])
+        return shares and f"The busiest processes of the last 15 s are: {shares}."
 
     def version_of(self, service: str, known_as: str) -> str | None:
         """Returns the release that the running replica with an address or name reports."""

@@ -18,6 +18,7 @@ from aquifer_core.bounds.console import CONSOLE_REQUEST
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.auth.exposure import is_loopback
 from aquifer_rpc.auth.private_network import require_private_network
+from aquifer_rpc.process.load_meter import LoadMeter
 from aquifer_rpc.process.sockets import listening_sockets
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.telemetry.findings import FindingsGauge
@@ -72,6 +73,7 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
         warming = asyncio.create_task(overview.read(site.queries))
         stack.callback(warming.cancel)
         if isinstance(get_meter_provider(), MeterProvider):
+            await stack.enter_async_context(LoadMeter("console"))
             gauge = FindingsGauge()
 
             async def record() -> None:

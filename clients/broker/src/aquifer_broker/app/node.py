@@ -16,6 +16,7 @@ from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
+from aquifer_core.health.roster import Load
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.ports import Clock
@@ -217,7 +218,13 @@ class BrokerNode:
             name = f"broker {broker.broker_id}"
             await enter(
                 present(
-                    channel, "broker", broker.address, identity.peers, name=name, aliases=aliases
+                    channel,
+                    "broker",
+                    broker.address,
+                    identity.peers,
+                    name=name,
+                    aliases=aliases,
+                    waits=partial(_waits, metadata, services),
                 )
             )
         await end_predecessors(broker, self.view, metadata, peer_listener=INTER_BROKER_ENDPOINT)
@@ -462,3 +469,13 @@ class BrokerNode:
             broker_log_address=components.broker_log_address,
             log_dirs=tuple(str(directory_id) for _, directory_id, _ in logs.log_dir_states()),
         )
+
+
+def _waits(metadata: ClusterMetadata, services: BrokerServices) -> Load:
+    uploads_s = (writer.waits.median_s() for writer in services.wal_writers.values())
+    return Load(
+        store_wait_s=max(uploads_s, default=0.0),
+        metadata_wait_s=metadata.calls.waits.median_s()
+        if isinstance(metadata, GrpcClusterMetadata)
+        else 0.0,
+    )

@@ -19,6 +19,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates, encode_placeholder
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.limits import WeightedSemaphore
+from aquifer_core.runtime.recent_waits import RecentWaits
 from aquifer_core.tuples import from_fields
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
@@ -161,6 +162,7 @@ class WalWriter:
     Attributes:
         policy: Says when the open file is due.
         is_expected: Whether a connection that wrote to the file that closed at a time is about to write again.
+        waits: The time from closing a file to the end of its upload, whether that succeeds or not.
     """
 
     def __init__(
@@ -179,6 +181,7 @@ class WalWriter:
         self.buffer = WeightedSemaphore(settings.buffer_bytes)
         self.policy = ClosingPolicy(settings.interval_s)
         self.is_expected: Callable[[Any, float], bool] = lambda _connection, _closed_s: False
+        self.waits: Final = RecentWaits()
         self.adds_to_transactions = committer.adds_to_transactions
         self._clock = clock
         self._file_bytes = settings.file_bytes
@@ -409,7 +412,10 @@ class WalWriter:
         groups = self._by_partition(file)
         sections = [section for section, _ in groups]
         started_s = self._loop.time()
-        file_id = await self._uploads.put(file_id, sections, _PUT_TIMEOUT_S, running)
+        try:
+            file_id = await self._uploads.put(file_id, sections, _PUT_TIMEOUT_S, running)
+        finally:
+            self.waits.note(self._loop.time() - started_s)
         position, file.stored_s = 0, self._loop.time()
         for _, writes in groups:
             for write in writes:

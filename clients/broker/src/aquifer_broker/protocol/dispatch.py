@@ -21,6 +21,7 @@ from aquifer_broker.protocol.codec import (
     decode,
     encode,
 )
+from aquifer_broker.protocol.intake import Intake
 from aquifer_broker.protocol.pacing import AbandonedRequestError, Pace, Pacer
 from aquifer_broker.protocol.refusals import refusal
 from aquifer_broker.protocol.repeats import without_repeats
@@ -98,12 +99,15 @@ class Dispatcher:
             raise ValueError(f"no handler, or no versions, for {sorted(missing)}")
         self._handlers = dict(handlers)
         self._response_budget = response_budget
+        self._intake = Intake()
         self._pacer = Pacer()
         self._next_log_s = 0.0
 
     async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
         """Decodes a request, calls its handler and encodes the response. A connection that has used up its time slice then waits for a turn."""
         pace = Pace(self._pacer, client)
+        if not (client.is_broker or self._intake.is_open):
+            await self._intake.wait(pace.sender)
         self._pacer.start_slice(client)
         try:
             reply = await self._serve(frame, pace)

@@ -30,6 +30,7 @@ class FindingCode(StrEnum):
     # fmt: off
     SERVICE_DOWN = "service_down", "error", "A replica of a service, the object store or the database does not serve."
     PEER_UNREACHABLE = "peer_unreachable", "warning", "Callers cannot reach a replica. An error if it owns a shard, or one of them reaches no other."
+    BOTTLENECK = "bottleneck", "warning", "A broker, the coordinator, a service, the object store or PostgreSQL has limited the cluster for 15 s."
     STORE_REFUSED = "store_refused", "error", "A storage service refuses its store or this database."
     BROKER_DOWN = "broker_down", "error", "A broker has no lease, does not respond, or has stopped reporting. A vanished stateless one is a warning."
     BROKER_WITHDRAWN = "broker_withdrawn", "warning", "A broker cannot use a service, another broker or any log directory, and others do its work."
@@ -77,7 +78,7 @@ class FindingCode(StrEnum):
     WAL_FILES_UNDELETABLE = "wal_files_undeletable", "warning", "The store refuses to delete some WAL files or mirror objects."
     MOVE_BLOCKED = "move_blocked", "warning", "A reassignment cannot finish."
     CONVERSION_STUCK = "conversion_stuck", "warning", "The conversion of a topic to a coordinated one makes no progress."
-    PRODUCER_BEHIND = "producer_behind", "warning", "A producer of a diskless topic waits for uploads."
+    PRODUCER_BEHIND = "producer_behind", "warning", "A producer of a diskless topic waits for uploads, and the cluster has no bottleneck."
     READS_CROSS_ZONES = "reads_cross_zones", "warning", "A coordinated topic's replication factor keeps a consumer with `client.rack` from reading in its zone."
     TOPIC_OBSOLETE = "topic_obsolete", "warning", "An ordinary topic has the name of one of Kafka's internal topics."
     PLUGIN_SILENT = "plugin_silent", "error", "A running broker of Apache Kafka does not report to this metadata service. A warning if it never has."

@@ -19,6 +19,15 @@ class Callee(NamedTuple):
     cause: str
 
 
+class Load(NamedTuple):
+    """How busy a process has been for the last 15 s, and how long it has waited; see the message `ProcessLoad`."""
+
+    busy: float = 0.0
+    store_wait_s: float = 0.0
+    metadata_wait_s: float = 0.0
+    database_wait_s: float = 0.0
+
+
 class Replica(NamedTuple):
     """A process, or the workers that share its port; see the message `ServiceReplica`."""
 
@@ -33,6 +42,7 @@ class Replica(NamedTuple):
     is_replaced: bool = False
     version: str = ""
     level: int = LATEST_LEVEL
+    load: Load = Load()
 
     @property
     def address(self) -> str:

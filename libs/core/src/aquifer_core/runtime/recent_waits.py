@@ -22,8 +22,8 @@ class RecentWaits:
         if not self._samples or now_s - self._samples[-1][0] >= _SAMPLE_GAP_S:
             self._samples.append((now_s, wait_s))
 
-    def median_s(self) -> float | None:
-        """Returns the median of the last 15 s, or None if there were too few waits to tell."""
+    def median_s(self) -> float:
+        """Returns the median of the last 15 s, or 0 if there were too few waits to tell."""
         since_s = time.monotonic() - WINDOW_S
         waits_s = [wait_s for ended_s, wait_s in self._samples if ended_s >= since_s]
-        return statistics.median(waits_s) if len(waits_s) >= _MIN_SAMPLES else None
+        return statistics.median(waits_s) if len(waits_s) >= _MIN_SAMPLES else 0.0

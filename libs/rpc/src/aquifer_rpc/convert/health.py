@@ -3,10 +3,10 @@
 from collections.abc import Iterable
 
 from aquifer.common.v1 import health_pb2 as pb
-from aquifer.metadata.v1.roster_service_pb2 import ServiceReplica
+from aquifer.metadata.v1.roster_service_pb2 import ProcessLoad, ServiceReplica
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.health.findings import Finding, Severity
-from aquifer_core.health.roster import Callee, Replica
+from aquifer_core.health.roster import Callee, Load, Replica
 from aquifer_core.upgrade import previous_release
 
 
@@ -59,6 +59,7 @@ def replica_to_pb(value: Replica) -> ServiceReplica:
         is_replaced=value.is_replaced,
         version=value.version,
         level=value.level,
+        load=ProcessLoad(**value.load._asdict()),
     )
 
 
@@ -75,6 +76,7 @@ def replica_from_pb(message: ServiceReplica) -> Replica:
         is_replaced=message.is_replaced,
         version=message.version,
         level=message.level or previous_release.LEVEL,
+        load=Load(*(getattr(message.load, name) for name in Load._fields)),
     )
 
 

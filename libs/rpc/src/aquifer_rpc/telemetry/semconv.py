@@ -405,7 +405,7 @@ BROKER_READ_LIMIT: Final = gauge(
 BROKER_LOOP_DELAY: Final = gauge(
     "aquifer.broker.loop.delay",
     unit="s",
-    doc="90th percentile of the broker's event loop lag while remote reads compete with local traffic.",
+    doc="90th percentile of the broker's event loop lag in the last 15 s.",
 )
 KAFKA_REQUEST_DURATION: Final = histogram(
     "aquifer.kafka.request.duration",
@@ -606,6 +606,11 @@ COORDINATOR_RESULTS: Final = gauge(
 )
 FINDING_CODE: Final = Attribute("aquifer.finding.code", doc="See [findings](findings.md).")
 FINDING_SEVERITY: Final = Attribute("aquifer.finding.severity", doc="`error` or `warning`.")
+PROCESS_BUSY: Final = gauge(
+    "aquifer.process.busy",
+    unit="1",
+    doc="Share of the last 15 s in which the process's event loop had work. At 1 the process is saturated, even if it gets less than a core.",
+)
 HEALTH_FINDINGS: Final = gauge(
     "aquifer.health.findings",
     unit="{finding}",

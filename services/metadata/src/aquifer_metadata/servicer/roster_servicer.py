@@ -19,6 +19,7 @@ from aquifer_rpc.telemetry.findings import FindingsGauge
 from aquifer_rpc.telemetry.kafka_gauges import KafkaGauges
 
 from aquifer_metadata.domain.roster.attendance import Attendance
+from aquifer_metadata.domain.roster.bottlenecks import bottleneck_findings
 from aquifer_metadata.domain.roster.findings import down_findings, path_findings
 from aquifer_metadata.domain.roster.level import LevelKeeper, Member, level_findings
 from aquifer_metadata.domain.roster.succession import replicas_of
@@ -72,6 +73,7 @@ class RosterServicer(RosterServiceServicer):
         addresses = dict(zip(names, await asyncio.gather(*map(resolved, names)), strict=True))
         findings = list(down_findings(roster, replicas))
         findings += path_findings(roster, replicas, callers, addresses)
+        findings += bottleneck_findings(replicas)
         findings += level_findings(self._levels.level, behind)
         self._gauge.record(findings)
         return pb.DescribeRosterResponse(

@@ -19,7 +19,6 @@ logger = structlog.get_logger(__name__)
 
 _METER: Final = metrics.get_meter("aquifer_broker")
 _LIMIT: Final = _METER.create_gauge(**semconv.BROKER_READ_LIMIT.arguments)
-_DELAY: Final = _METER.create_gauge(**semconv.BROKER_LOOP_DELAY.arguments)
 
 _PAUSE_S: Final = 0.005
 _WINDOW_S: Final = 0.2
@@ -92,7 +91,6 @@ class ReadBackpressure:
                 peak_reads=self.permits.peak_used,
                 read_bytes=read_bytes,
             )
-            _DELAY.set(window.delay_s)
             self._limit.seen(window)
         else:
             self._limit.idle(took_s)

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from aquifer.common.v1 import health_pb2 as aquifer_dot_common_dot_v1_dot_health__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(aquifer/metadata/v1/roster_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\"\xf4\x01\n\x0eServiceReplica\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04host\x18\x03 \x01(\t\x12\x11\n\taddresses\x18\x04 \x03(\t\x12\x0c\n\x04zone\x18\x05 \x01(\t\x12\r\n\x05state\x18\x06 \x01(\t\x12\x37\n\x0bunreachable\x18\x07 \x03(\x0b\x32\".aquifer.common.v1.UnreachablePeer\x12\x17\n\x0freported_ago_ms\x18\x08 \x01(\x03\x12\x13\n\x0bis_replaced\x18\t \x01(\x08\x12\x0f\n\x07version\x18\n \x01(\t\x12\r\n\x05level\x18\x0b \x01(\x05\"`\n\x14ReportProcessRequest\x12\x12\n\nprocess_id\x18\x01 \x01(\x03\x12\x34\n\x07replica\x18\x02 \x01(\x0b\x32#.aquifer.metadata.v1.ServiceReplica\"\x17\n\x15ReportProcessResponse\"\x17\n\x15\x44\x65scribeRosterRequest\"\xba\x01\n\x16\x44\x65scribeRosterResponse\x12\x35\n\x08replicas\x18\x01 \x03(\x0b\x32#.aquifer.metadata.v1.ServiceReplica\x12,\n\x08\x66indings\x18\x02 \x03(\x0b\x32\x1a.aquifer.common.v1.Finding\x12\x15\n\rcluster_level\x18\x03 \x01(\x05\x12\x14\n\x0clatest_level\x18\x04 \x01(\x05\x12\x0e\n\x06\x62\x65hind\x18\x05 \x03(\t\"\'\n\x14\x46orgetReplicaRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\"&\n\x15\x46orgetReplicaResponse\x12\r\n\x05names\x18\x01 \x03(\t2\xca\x02\n\rRosterService\x12\x66\n\rReportProcess\x12).aquifer.metadata.v1.ReportProcessRequest\x1a*.aquifer.metadata.v1.ReportProcessResponse\x12i\n\x0e\x44\x65scribeRoster\x12*.aquifer.metadata.v1.DescribeRosterRequest\x1a+.aquifer.metadata.v1.DescribeRosterResponse\x12\x66\n\rForgetReplica\x12).aquifer.metadata.v1.ForgetReplicaRequest\x1a*.aquifer.metadata.v1.ForgetReplicaResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n(aquifer/metadata/v1/roster_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\"\xa4\x02\n\x0eServiceReplica\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04host\x18\x03 \x01(\t\x12\x11\n\taddresses\x18\x04 \x03(\t\x12\x0c\n\x04zone\x18\x05 \x01(\t\x12\r\n\x05state\x18\x06 \x01(\t\x12\x37\n\x0bunreachable\x18\x07 \x03(\x0b\x32\".aquifer.common.v1.UnreachablePeer\x12\x17\n\x0freported_ago_ms\x18\x08 \x01(\x03\x12\x13\n\x0bis_replaced\x18\t \x01(\x08\x12\x0f\n\x07version\x18\n \x01(\t\x12\r\n\x05level\x18\x0b \x01(\x05\x12.\n\x04load\x18\x0c \x01(\x0b\x32 .aquifer.metadata.v1.ProcessLoad\"c\n\x0bProcessLoad\x12\x0c\n\x04\x62usy\x18\x01 \x01(\x01\x12\x14\n\x0cstore_wait_s\x18\x02 \x01(\x01\x12\x17\n\x0fmetadata_wait_s\x18\x03 \x01(\x01\x12\x17\n\x0f\x64\x61tabase_wait_s\x18\x04 \x01(\x01\"`\n\x14ReportProcessRequest\x12\x12\n\nprocess_id\x18\x01 \x01(\x03\x12\x34\n\x07replica\x18\x02 \x01(\x0b\x32#.aquifer.metadata.v1.ServiceReplica\"\x17\n\x15ReportProcessResponse\"\x17\n\x15\x44\x65scribeRosterRequest\"\xba\x01\n\x16\x44\x65scribeRosterResponse\x12\x35\n\x08replicas\x18\x01 \x03(\x0b\x32#.aquifer.metadata.v1.ServiceReplica\x12,\n\x08\x66indings\x18\x02 \x03(\x0b\x32\x1a.aquifer.common.v1.Finding\x12\x15\n\rcluster_level\x18\x03 \x01(\x05\x12\x14\n\x0clatest_level\x18\x04 \x01(\x05\x12\x0e\n\x06\x62\x65hind\x18\x05 \x03(\t\"\'\n\x14\x46orgetReplicaRequest\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\"&\n\x15\x46orgetReplicaResponse\x12\r\n\x05names\x18\x01 \x03(\t2\xca\x02\n\rRosterService\x12\x66\n\rReportProcess\x12).aquifer.metadata.v1.ReportProcessRequest\x1a*.aquifer.metadata.v1.ReportProcessResponse\x12i\n\x0e\x44\x65scribeRoster\x12*.aquifer.metadata.v1.DescribeRosterRequest\x1a+.aquifer.metadata.v1.DescribeRosterResponse\x12\x66\n\rForgetReplica\x12).aquifer.metadata.v1.ForgetReplicaRequest\x1a*.aquifer.metadata.v1.ForgetReplicaResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,19 +33,21 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.metadata.v1.roster_
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_SERVICEREPLICA']._serialized_start=98
-  _globals['_SERVICEREPLICA']._serialized_end=342
-  _globals['_REPORTPROCESSREQUEST']._serialized_start=344
-  _globals['_REPORTPROCESSREQUEST']._serialized_end=440
-  _globals['_REPORTPROCESSRESPONSE']._serialized_start=442
-  _globals['_REPORTPROCESSRESPONSE']._serialized_end=465
-  _globals['_DESCRIBEROSTERREQUEST']._serialized_start=467
-  _globals['_DESCRIBEROSTERREQUEST']._serialized_end=490
-  _globals['_DESCRIBEROSTERRESPONSE']._serialized_start=493
-  _globals['_DESCRIBEROSTERRESPONSE']._serialized_end=679
-  _globals['_FORGETREPLICAREQUEST']._serialized_start=681
-  _globals['_FORGETREPLICAREQUEST']._serialized_end=720
-  _globals['_FORGETREPLICARESPONSE']._serialized_start=722
-  _globals['_FORGETREPLICARESPONSE']._serialized_end=760
-  _globals['_ROSTERSERVICE']._serialized_start=763
-  _globals['_ROSTERSERVICE']._serialized_end=1093
+  _globals['_SERVICEREPLICA']._serialized_end=390
+  _globals['_PROCESSLOAD']._serialized_start=392
+  _globals['_PROCESSLOAD']._serialized_end=491
+  _globals['_REPORTPROCESSREQUEST']._serialized_start=493
+  _globals['_REPORTPROCESSREQUEST']._serialized_end=589
+  _globals['_REPORTPROCESSRESPONSE']._serialized_start=591
+  _globals['_REPORTPROCESSRESPONSE']._serialized_end=614
+  _globals['_DESCRIBEROSTERREQUEST']._serialized_start=616
+  _globals['_DESCRIBEROSTERREQUEST']._serialized_end=639
+  _globals['_DESCRIBEROSTERRESPONSE']._serialized_start=642
+  _globals['_DESCRIBEROSTERRESPONSE']._serialized_end=828
+  _globals['_FORGETREPLICAREQUEST']._serialized_start=830
+  _globals['_FORGETREPLICAREQUEST']._serialized_end=869
+  _globals['_FORGETREPLICARESPONSE']._serialized_start=871
+  _globals['_FORGETREPLICARESPONSE']._serialized_end=909
+  _globals['_ROSTERSERVICE']._serialized_start=912
+  _globals['_ROSTERSERVICE']._serialized_end=1242
 # @@protoc_insertion_point(module_scope)

@@ -36,6 +36,7 @@ class ServiceReplica(_message.Message):
     IS_REPLACED_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
+    LOAD_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """`storage`, `metadata`, `manager`, `coordinator` or `broker`."""
     name: _builtins.str
@@ -62,6 +63,10 @@ class ServiceReplica(_message.Message):
     def unreachable(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.UnreachablePeer]:
         """The replicas that have not answered it for five seconds."""
 
+    @_builtins.property
+    def load(self) -> Global___ProcessLoad:
+        """Its last 15 seconds. A change of this field alone does not make a report a changed one."""
+
     def __init__(
         self,
         *,
@@ -76,14 +81,49 @@ class ServiceReplica(_message.Message):
         is_replaced: _builtins.bool = ...,
         version: _builtins.str = ...,
         level: _builtins.int = ...,
+        load: Global___ProcessLoad | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["load", b"load"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "host", b"host", "is_replaced", b"is_replaced", "level", b"level", "name", b"name", "reported_ago_ms", b"reported_ago_ms", "service", b"service", "state", b"state", "unreachable", b"unreachable", "version", b"version", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "host", b"host", "is_replaced", b"is_replaced", "level", b"level", "load", b"load", "name", b"name", "reported_ago_ms", b"reported_ago_ms", "service", b"service", "state", b"state", "unreachable", b"unreachable", "version", b"version", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ServiceReplica: _TypeAlias = ServiceReplica  # noqa: Y015
+
+@_typing.final
+class ProcessLoad(_message.Message):
+    """How busy a process is. Each wait is a median, and 0 if the process has no such waits."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BUSY_FIELD_NUMBER: _builtins.int
+    STORE_WAIT_S_FIELD_NUMBER: _builtins.int
+    METADATA_WAIT_S_FIELD_NUMBER: _builtins.int
+    DATABASE_WAIT_S_FIELD_NUMBER: _builtins.int
+    busy: _builtins.float
+    """The share of the time in which its event loop had work, from 0 to 1."""
+    store_wait_s: _builtins.float
+    """A broker's wait from closing a WAL file to the end of its upload."""
+    metadata_wait_s: _builtins.float
+    """A broker's wait for a batched write to the metadata service."""
+    database_wait_s: _builtins.float
+    """The metadata service's wait for a commit of PostgreSQL."""
+    def __init__(
+        self,
+        *,
+        busy: _builtins.float = ...,
+        store_wait_s: _builtins.float = ...,
+        metadata_wait_s: _builtins.float = ...,
+        database_wait_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy", b"busy", "database_wait_s", b"database_wait_s", "metadata_wait_s", b"metadata_wait_s", "store_wait_s", b"store_wait_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProcessLoad: _TypeAlias = ProcessLoad  # noqa: Y015
 
 @_typing.final
 class ReportProcessRequest(_message.Message):

@@ -55,12 +55,15 @@ class Attendance:
         self._stored_s = self._listening_since_s = -inf
 
     async def report(self, process_id: int, replica: Replica) -> None:
-        """Takes a report, and stores it at once if it differs from the stored one."""
+        """Takes a report, and stores it at once if more than its load differs from the stored one."""
         stored = self._roster.processes.get(process_id)
         if stored is None:
             REPORTING_PROCESSES.check(len({process_id, *self._heard, *self._roster.processes}))
         self._heard[process_id] = replica, self._clock.monotonic_s()
-        if stored is None or stored.replica._replace(reported_ago_ms=0) != replica:
+        if (
+            stored is None
+            or stored.replica._replace(reported_ago_ms=0, load=replica.load) != replica
+        ):
             async with self._storing:
                 if process_id in self._heard:
                     await self._exchange()

@@ -16,6 +16,12 @@ from aquifer_metadata.domain.stateless import FIRST_ID
 _MAX_NAMES: Final = 5
 
 
+def first_names(names: Sequence[str]) -> str:
+    """Lists a few processes, and counts the rest."""
+    more = f" and {len(names) - _MAX_NAMES} more" if names[_MAX_NAMES:] else ""
+    return ", ".join(names[:_MAX_NAMES]) + more
+
+
 def down_findings(roster: Roster, replicas: Sequence[Replica]) -> Iterator[Finding]:
     """Yields a finding for each replica of a service that is silent or does not serve. A broker with a disk is judged by its lease."""
     unneeded = ("broker",) if roster.has_nodes else ("broker", "manager", "coordinator")
@@ -69,10 +75,9 @@ def path_findings(
                 effects.setdefault(name, f", and {caller.name} reaches no other")
     for name, by_caller in sorted(causes.items()):
         names = list(by_caller)
-        more = f" and {len(names) - _MAX_NAMES} more" if names[_MAX_NAMES:] else ""
         finding = FindingCode.PEER_UNREACHABLE.found(
             name,
-            f"{', '.join(names[:_MAX_NAMES])}{more} cannot reach {name}{effects.get(name, '')}: {by_caller[names[0]]}",
+            f"{first_names(names)} cannot reach {name}{effects.get(name, '')}: {by_caller[names[0]]}",
             "check the network and the firewalls between them",
         )
         yield replace(finding, severity=Severity.ERROR) if name in effects else finding

@@ -8,7 +8,7 @@ from heapq import heappop, heappush
 from itertools import product
 from typing import Final
 
-from aquifer_core.health.roster import Replica
+from aquifer_core.health.roster import Load, Replica
 
 from aquifer_metadata.domain.roster.attendance import Process
 
@@ -56,7 +56,9 @@ def _joined(processes: Sequence[Process]) -> Process:
     current = [run for run in runs if run.reported_ago_ms <= min(starts_ms) and not run.is_gone]
     callees = tuple(sorted({callee for run in current for callee in run.unreachable}))
     level = min(run.level for run in current or runs[:1])
-    return Process((current or runs)[0]._replace(unreachable=callees, level=level), max(starts_ms))
+    load = max((run.load for run in current), default=Load())
+    joined = (current or runs)[0]._replace(unreachable=callees, level=level, load=load)
+    return Process(joined, max(starts_ms))
 
 
 def _may_replace(new: Process, old: Process) -> bool:

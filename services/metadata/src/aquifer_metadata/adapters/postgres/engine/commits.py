@@ -5,6 +5,7 @@ then visible although a failover would lose it.
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable
 from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
@@ -13,6 +14,7 @@ import psycopg
 import structlog
 from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner
+from aquifer_core.runtime.recent_waits import RecentWaits
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -31,6 +33,9 @@ class Commits:
     """Finishes the commits whose callers were cancelled.
 
     Each keeps its place in the pool while PostgreSQL waits for a standby, which bounds the sessions that a long outage leaves waiting.
+
+    Attributes:
+        waits: How long commits take.
     """
 
     def __init__(self, connector: Connector, *, timeout_s: float) -> None:
@@ -38,6 +43,7 @@ class Commits:
         self._connector = connector
         self._timeout_s = timeout_s
         self._abandoned = TaskOwner()
+        self.waits: Final = RecentWaits()
 
     async def run[T](
         self, commit: Awaitable[T], connection: AsyncConnection, release: AsyncExitStack
@@ -45,7 +51,11 @@ class Commits:
         """Awaits a commit. If the caller is cancelled, takes over `release`, which returns the connection to the pool."""
 
         async def committed() -> T:
-            return await commit
+            began_s = time.monotonic()
+            try:
+                return await commit
+            finally:
+                self.waits.note(time.monotonic() - began_s)
 
         running = asyncio.create_task(committed())
         try:

@@ -227,6 +227,11 @@ class Database(AbstractAsyncContextManager["Database"]):
         return self._seen.connections_opened
 
     @property
+    def commit_wait_s(self) -> float:
+        """The median time of the recent commits."""
+        return self._commits.waits.median_s()
+
+    @property
     def mark(self) -> int:
         """The present moment, for `was_replaced_since`."""
         return self._seen.answers

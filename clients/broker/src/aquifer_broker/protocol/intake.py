@@ -1,0 +1,76 @@
+"""Bounds the requests that start in one iteration of the event loop.
+
+Renewing a lease, accepting a connection and finishing a request each take several iterations. Without a bound, every iteration would
+serve all of thousands of connections.
+"""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Hashable
+from typing import Final
+
+from aquifer_broker.protocol.pacing import SLICE_S
+
+_WOKEN_TOGETHER: Final = 64
+
+type _Queue = deque[asyncio.Future[None]]
+
+
+class Intake:
+    """Lets requests start for one time slice in each iteration. The others wait, at most one for each connection.
+
+    Turns go round the senders, so that a client with one connection is served as often as one with thousands.
+    """
+
+    def __init__(self) -> None:
+        self._began_s: float | None = None
+        self._waiting: dict[Hashable, _Queue] = {}
+        self._passed_over: _Queue = deque()
+        self._is_waking = False
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a request may start without `wait`."""
+        return not self._is_waking and self._has_time()
+
+    async def wait(self, sender: Hashable) -> None:
+        """Returns once the request may start."""
+        await self._turn(self._waiting.setdefault(sender, deque()))
+        while not self._has_time():
+            await self._turn(self._passed_over)
+
+    def _has_time(self) -> bool:
+        if self._began_s is None:
+            self._began_s = time.perf_counter()
+            asyncio.get_running_loop().call_soon(self._end_slice)
+        return time.perf_counter() - self._began_s <= SLICE_S
+
+    def _end_slice(self) -> None:
+        self._began_s = None
+
+    def _turn(self, queue: _Queue) -> asyncio.Future[None]:
+        loop = asyncio.get_running_loop()
+        queue.append(turn := loop.create_future())
+        if not self._is_waking:
+            self._is_waking = True
+            loop.call_soon(self._wake)
+        return turn
+
+    def _wake(self) -> None:
+        """Runs once in each iteration, after the requests that it woke in the one before."""
+        self._is_waking = bool(self._passed_over or self._waiting)
+        for _ in range(_WOKEN_TOGETHER):
+            if self._passed_over:
+                turn = self._passed_over.popleft()
+            elif self._waiting:
+                queue = self._waiting.pop(sender := next(iter(self._waiting)))
+                turn = queue.popleft()
+                if queue:
+                    self._waiting[sender] = queue
+            else:
+                break
+            if not turn.done():
+                turn.set_result(None)
+        if self._is_waking:
+            asyncio.get_running_loop().call_soon(self._wake)

@@ -1,0 +1,82 @@
+"""Measures how busy the event loop of a process is."""
+
+import asyncio
+import time
+import weakref
+from collections import deque
+from collections.abc import Iterator
+from typing import Final, NamedTuple, Self
+
+from aquifer_core.runtime.recent_waits import WINDOW_S
+from opentelemetry import metrics
+from opentelemetry.metrics import CallbackOptions, Observation
+
+from aquifer_rpc.telemetry import semconv
+
+_SAMPLE_S: Final = 0.5
+_LATE_S: Final = 0.01
+_METERS: Final[weakref.WeakSet[LoadMeter]] = weakref.WeakSet()
+
+
+class _Sample(NamedTuple):
+    seconds: float
+    cpu_s: float
+
+    @property
+    def delay_s(self) -> float:
+        return max(0.0, self.seconds - _SAMPLE_S)
+
+
+class LoadMeter:
+    """Samples the loop while the context is open, and exports the result.
+
+    Attributes:
+        busy: The share of the last 15 s in which the loop had work. That is its thread's share of a core, or the share in which its
+            timers were late, if that is higher. So a process that gets only half a core counts as busy when it uses that up.
+        delay_s: The 90th percentile of the timers' delay.
+    """
+
+    def __init__(self, service: str) -> None:
+        self.service: Final = service
+        self.busy = self.delay_s = 0.0
+
+    async def __aenter__(self) -> Self:
+        self._task = asyncio.create_task(self._sample(), name="load meter")
+        _METERS.add(self)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        _METERS.discard(self)
+        self._task.cancel()
+        await asyncio.wait([self._task])
+
+    async def _sample(self) -> None:
+        samples, span_s = deque[_Sample](), 0.0
+        while True:
+            began_s, cpu_s = time.perf_counter(), time.thread_time()
+            await asyncio.sleep(_SAMPLE_S)
+            seconds = time.perf_counter() - began_s
+            # One long pause, such as that of a suspended machine, is not a window of load.
+            samples.append(_Sample(min(seconds, WINDOW_S / 3), time.thread_time() - cpu_s))
+            span_s += samples[-1].seconds
+            while span_s - samples[0].seconds >= WINDOW_S:
+                span_s -= samples.popleft().seconds
+            used_s = sum(each.cpu_s for each in samples)
+            late_s = sum(each.seconds for each in samples if each.delay_s > _LATE_S)
+            self.busy = round(min(1.0, max(used_s, late_s) / max(span_s, WINDOW_S)), 2)
+            self.delay_s = sorted(each.delay_s for each in samples)[len(samples) * 9 // 10]
+
+
+def _observe_busy(_options: CallbackOptions) -> Iterator[Observation]:
+    if shares := [meter.busy for meter in list(_METERS)]:
+        yield Observation(max(shares))
+
+
+def _observe_delay(_options: CallbackOptions) -> Iterator[Observation]:
+    if delays_s := [meter.delay_s for meter in list(_METERS) if meter.service == "broker"]:
+        yield Observation(max(delays_s))
+
+
+_METER: Final = metrics.get_meter("aquifer_rpc")
+_METER.create_observable_gauge(**semconv.PROCESS_BUSY.arguments, callbacks=[_observe_busy])
+_METER.create_observable_gauge(**semconv.BROKER_LOOP_DELAY.arguments, callbacks=[_observe_delay])

@@ -1,0 +1,70 @@
+"""Names the stage that limits the cluster, from the load that each process reports.
+
+A process's waits grow with its own load and with that of every stage behind it. So a wait counts against the last stage only if the
+process and the stages between them are not busy.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.health.roster import Load, Replica
+from aquifer_core.text.amounts import as_duration
+
+from aquifer_metadata.domain.roster.attendance import SILENT_MS
+from aquifer_metadata.domain.roster.findings import first_names
+
+_BUSY: Final = 0.9
+_SLOW_WAIT_S: Final = 1.0
+_SLOW_COMMIT_S: Final = 0.05
+_QUEUED_WRITE_S: Final = 0.1
+_REMEDIES: Final = {
+    "broker": "add brokers, or let clients send fewer and larger requests",
+    "coordinator": "add a coordinator and partitions, or let producers send larger batches",
+    "storage": "add a replica of the storage service",
+    "metadata": "add a replica of the metadata service",
+}
+
+
+def bottleneck_findings(replicas: Sequence[Replica]) -> Iterator[Finding]:
+    """Yields one finding for each stage that is saturated or slow."""
+    running = [each for each in replicas if not each.is_gone and each.reported_ago_ms < SILENT_MS]
+    at_ease = [each for each in running if each.load.busy < _BUSY]
+    busy = {
+        service: [each for each in running if each.service == service and each.load.busy >= _BUSY]
+        for service in _REMEDIES
+    }
+    # The metadata service fills its core with small batches long before writes queue, because the batches then grow.
+    if 0 < max((each.load.metadata_wait_s for each in running), default=0) < _QUEUED_WRITE_S:
+        busy["metadata"] = []
+    for service, saturated in busy.items():
+        if saturated:
+            names = first_names([each.name for each in saturated])
+            cause = f"the bottleneck is the CPU of {names}, which had work for {saturated[0].load.busy:.0%} of the last 15 s"
+            yield FindingCode.BOTTLENECK.found(service, cause, _REMEDIES[service])
+    uploads = _waits(at_ease, lambda load: load.store_wait_s, _SLOW_WAIT_S, "a WAL upload")
+    if uploads and not busy["storage"]:
+        yield FindingCode.BOTTLENECK.found(
+            "object store",
+            f"the bottleneck is the object store, or the link to it: {uploads}",
+            "check the store's limits and the link's bandwidth; `aquifer store check` shows the time of a PUT",
+        )
+    commits = _waits(at_ease, lambda load: load.database_wait_s, _SLOW_COMMIT_S, "a commit")
+    writes = _waits(at_ease, lambda load: load.metadata_wait_s, _SLOW_WAIT_S, "a write of a client")
+    if commits or (writes and not busy["metadata"]):
+        yield FindingCode.BOTTLENECK.found(
+            "database",
+            f"the bottleneck is PostgreSQL, or the link to it: {commits or writes}",
+            "check its CPU, disk, locks and standbys, and its distance from the metadata service",
+        )
+
+
+def _waits(
+    replicas: Sequence[Replica], wait_s: Callable[[Load], float], slow_s: float, what: str
+) -> str:
+    """Says which processes wait too long for something. It is empty if none does."""
+    slow = {each.name: wait_s(each.load) for each in replicas if wait_s(each.load) >= slow_s}
+    if not slow:
+        return ""
+    longest = as_duration(round(1000 * max(slow.values())))
+    return f"{what} usually takes {longest} at {first_names(list(slow))}"
