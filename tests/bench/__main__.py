@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordination`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manual          the run for docs/internals/performance.md, which replaces all figures in the file
 python -m bench writing         the same for that page's section on writing alone, which needs no peer
 python -m bench manager         takes about five minutes by itself
@@ -51,6 +51,7 @@ from bench.kafka.replicas import measure as measure_kafka_replicas
 from bench.kafka.settings import measure as measure_kafka_settings
 from bench.kafka.start import measure as measure_kafka_start
 from bench.manager.parts import PARTS as MANAGER_PARTS
+from bench.metadata.coordination import measure as measure_coordination
 from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
 from bench.near import PARTS as NEAR_PARTS
@@ -95,6 +96,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "replication": {"": measure_replication},
     "diskless": dict(DISKLESS_PARTS),
     "stores": dict(STORE_PARTS),
+    "coordination": {"": measure_coordination},
     "coordinator": {"": measure_coordinator},
     "takeover": {"": measure_takeover},
     "conversion": {"": measure_conversion},
@@ -126,6 +128,7 @@ LONG = frozenset(
         "clouds",
         "console",
         "conversion",
+        "coordination",
         "coordinator",
         "takeover",
         "everyday",

@@ -8,6 +8,8 @@ from aquifer.metadata.v1 import transaction_service_pb2 as pb
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceStub
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Stored, Transaction
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, limited
@@ -17,6 +19,8 @@ from aquifer_rpc.group_pages import PAGE_SIZE, read_pages
 from aquifer_rpc.metadata_calls import MetadataCalls
 
 _DEADLINE_S: Final = 5.0
+_READ_TOGETHER: Final = 100
+"""So many of the longest ids still fit into a request."""
 _SCAN_DEADLINE_S: Final = 30.0
 _PENDING_PAGE_SIZE: Final = 100_000
 
@@ -28,6 +32,12 @@ class GrpcTransactionLog:
         """`calls` are the queues that it shares with the process's other clients of the service."""
         self._calls = calls or MetadataCalls(channel)
         self._stub = limited(TransactionServiceStub(channel), self._calls.singles)
+        self._reads = RequestBatcher(
+            self._get_all,
+            most_at_once=2,
+            most_together=_READ_TOGETHER,
+            is_of_one=lambda error: isinstance(error, InvalidRequestError),
+        )
 
     async def acquire(
         self, transactional_id: str, coordination: Coordination
@@ -35,22 +45,24 @@ class GrpcTransactionLog:
         request = pb.AcquireTransactionRequest(
             transactional_id=transactional_id, coordinator=coordination_to_pb(coordination)
         )
-        response = await call_unary(self._stub.AcquireTransaction, request, deadline_s=_DEADLINE_S)
-        return _found(response)
+        return _found(
+            await self._calls.write("acquire_transaction", request, self._stub.AcquireTransaction)
+        )
 
     async def get(self, transactional_id: str) -> Transaction | None:
-        request = pb.GetTransactionRequest(transactional_id=transactional_id)
-        response = await call_unary(self._stub.GetTransaction, request, deadline_s=_DEADLINE_S)
-        return _found(response)
+        return await self._reads.answer(transactional_id)
+
+    async def _get_all(self, ids: Sequence[str]) -> list[Transaction | None]:
+        states: list[Transaction | None] = []
+        while left := ids[len(states) :]:
+            request = pb.GetTransactionRequest(transactional_id=left[0], further_ids=left[1:])
+            response = await call_unary(self._stub.GetTransaction, request, deadline_s=_DEADLINE_S)
+            states += map(_found, (response, *response.further))
+        return states
 
     async def put(self, transaction: Transaction) -> Stored:
         request = pb.PutTransactionRequest(transaction=transaction_to_pb(transaction))
-        if transaction.version:
-            response = await self._calls.write(
-                "put_transaction", request, self._stub.PutTransaction
-            )
-        else:  # A new id takes a database transaction of its own.
-            response = await call_unary(self._stub.PutTransaction, request, deadline_s=_DEADLINE_S)
+        response = await self._calls.write("put_transaction", request, self._stub.PutTransaction)
         return Stored(response.version, response.is_exposed)
 
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:

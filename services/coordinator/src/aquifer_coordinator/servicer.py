@@ -10,7 +10,8 @@ from aquifer.coordinator.v1 import batch_coordinator_service_pb2 as pb
 from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import (
     BatchCoordinatorServiceServicer,
 )
-from aquifer_core.bounds.services import COORDINATOR_REQUEST
+from aquifer_core.bounds.services import BATCHED_WRITES, COORDINATOR_REQUEST
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.commits import Code, EndRequest, Result, decode_commits, encode_results
 from aquifer_core.journal.following import decode_positions
@@ -50,6 +51,12 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
     async def WriteMarkers(
         self, request: pb.WriteMarkersRequest, context: object
     ) -> pb.WriteMarkersResponse:
+        BATCHED_WRITES.check(len(request.further))
+        response, *further = await gather_all(map(self._end, (request, *request.further)))
+        response.further.extend(further)
+        return response
+
+    async def _end(self, request: pb.WriteMarkersRequest) -> pb.WriteMarkersResponse:
         if request.producer_id < 0 or not 0 <= request.producer_epoch <= _MAX_PRODUCER_EPOCH:
             raise InvalidRequestError("a marker needs a valid producer id and epoch")
         end = EndRequest(*(getattr(request, name) for name in EndRequest._fields))

@@ -10,9 +10,8 @@ from collections import deque
 from collections.abc import Hashable
 from typing import Final
 
-from aquifer_broker.protocol.pacing import SLICE_S
-
-_WOKEN_TOGETHER: Final = 64
+_SLICE_S: Final = 0.005
+_WOKEN_TOGETHER: Final = 32
 
 type _Queue = deque[asyncio.Future[None]]
 
@@ -44,7 +43,7 @@ class Intake:
         if self._began_s is None:
             self._began_s = time.perf_counter()
             asyncio.get_running_loop().call_soon(self._end_slice)
-        return time.perf_counter() - self._began_s <= SLICE_S
+        return time.perf_counter() - self._began_s <= _SLICE_S
 
     def _end_slice(self) -> None:
         self._began_s = None

@@ -4,11 +4,13 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from itertools import chain
 from math import inf
 from typing import Any, Final, Self
 
 from aquifer.coordinator.v1 import batch_coordinator_service_pb2 as pb
 from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import BatchCoordinatorServiceStub
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import (
     AquiferError,
     DeadlineExceededError,
@@ -21,6 +23,7 @@ from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import JournalStore
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.call_batches import CallBatches
 from aquifer_rpc.client.calls import call_on_stream, call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.settings import GrpcClientSettings
@@ -49,6 +52,7 @@ class CoordinatorClient:
         self._lookups: RequestBatcher[None, None] = RequestBatcher(
             self._look_up, most_together=_MAX_WAITING
         )
+        self._markers = CallBatches(self._write_markers)
         self._is_current = False
         self._address = ""
         self._owner: tuple[Channel, BatchCoordinatorServiceStub] | None = None
@@ -88,8 +92,18 @@ class CoordinatorClient:
         request = pb.WriteMarkersRequest(
             shard=self._shard, keys=keys, other_logs=others, **end._asdict()
         )
+        return decode_results((await self._markers.submit(request)).results)
+
+    async def _write_markers(
+        self, requests: Sequence[pb.WriteMarkersRequest]
+    ) -> list[pb.WriteMarkersResponse]:
+        """Never repeats a request, because the first might still arrive and end the producer's next transaction."""
+        request, *further = requests
+        request.further.extend(further)
         response = await self._call(lambda stub: _unary(stub.WriteMarkers, request))
-        return decode_results(response.results)
+        ignored = further[len(response.further) :]
+        singly = await gather_all(self._write_markers([each]) for each in ignored)
+        return [response, *response.further, *chain.from_iterable(singly)]
 
     async def follow(
         self,

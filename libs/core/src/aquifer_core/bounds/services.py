@@ -25,7 +25,9 @@ LINK_DEFINITION: Final = Bound(
 )
 DELETED_SEGMENTS: Final = Bound("Segments in a request about deletions", 500, "segments", _SPLIT)
 SEGMENT_CHANGES: Final = Bound("Changes in a RecordSegmentChanges request", 128, "changes", _SPLIT)
-BATCHED_WRITES: Final = Bound("Writes in a WriteBatch request", 500, "writes", _SPLIT)
+BATCHED_WRITES: Final = Bound(
+    "Writes in a WriteBatch or WriteMarkers request", 500, "writes", _SPLIT
+)
 DESCRIBED_LOGS: Final = Bound("Logs in a DescribeLogs request", 2_000, "logs", _SPLIT)
 WAL_REPORTS: Final = Bound(
     "Partitions in a ReportWalReferences request", 2_000, "partitions", _SPLIT

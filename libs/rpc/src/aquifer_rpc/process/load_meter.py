@@ -14,7 +14,7 @@ from opentelemetry.metrics import CallbackOptions, Observation
 from aquifer_rpc.telemetry import semconv
 
 _SAMPLE_S: Final = 0.5
-_LATE_S: Final = 0.01
+_LATE_S: Final = 0.005
 _METERS: Final[weakref.WeakSet[LoadMeter]] = weakref.WeakSet()
 
 

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Final
 
 from aquifer_core.cluster_metadata.transactions import Transaction, TransactionPhase
 from aquifer_core.errors import InvalidRequestError
@@ -12,8 +11,7 @@ from aquifer_core.journal.commits import Code
 from aquifer_core.journal.logs import LogKey, log_key
 
 GetTransaction = Callable[[str], Awaitable[Transaction | None]]
-
-_READS_AT_ONCE: Final = 32
+"""It batches and bounds concurrent reads."""
 
 
 class Verification:
@@ -26,20 +24,15 @@ class Verification:
     async def read(self, ids: Mapping[int, str], get: GetTransaction) -> None:
         """Reads the producers' transactions from the transaction log. `ids` maps producer ids to transactional ids."""
         producers = list({producer for _, producer in self._unmarked if producer in ids})
-        for start in range(0, len(producers), _READS_AT_ONCE):
-            page = producers[start : start + _READS_AT_ONCE]
-            reads = (get(ids[producer]) for producer in page)
-            states = await asyncio.gather(*reads, return_exceptions=True)
-            for producer, state in zip(page, states, strict=True):
-                if isinstance(state, Transaction):
-                    keys = {
-                        log_key(partition.topic_id, partition.partition)
-                        for partition in state.partitions
-                    }
-                    self._states[producer] = state, keys
-                # A client chooses its id. One that cannot exist must not fail the batches of others.
-                elif state is not None and not isinstance(state, InvalidRequestError):
-                    raise state
+        reads = (get(ids[producer]) for producer in producers)
+        states = await asyncio.gather(*reads, return_exceptions=True)
+        for producer, state in zip(producers, states, strict=True):
+            if isinstance(state, Transaction):
+                keys = {log_key(each.topic_id, each.partition) for each in state.partitions}
+                self._states[producer] = state, keys
+            # A client chooses its id. One that cannot exist must not fail the batches of others.
+            elif state is not None and not isinstance(state, InvalidRequestError):
+                raise state
 
     def note_marker(self, key: LogKey, producer_id: int) -> None:
         """Makes the producer's batch wait for another check, because the marker may end the transaction that was read."""

@@ -1,22 +1,32 @@
 """The gRPC end of TransactionService."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
+from typing import Final, Protocol
 
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import TopicPartition
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceServicer
-from aquifer_core.cluster_metadata.transactions import PREPARED, TransactionLog
+from aquifer_core.cluster_metadata.transactions import PREPARED, Transaction, TransactionLog
 from aquifer_rpc.convert.cluster import coordination_of, group_offset_from_pb
 from aquifer_rpc.convert.transaction import producer_from_pb, transaction_from_pb, transaction_to_pb
 from aquifer_rpc.group_pages import pages
 
 from aquifer_metadata.domain.recovery.awaited import AwaitedManifests
 
+_MAX_FURTHER_IDS: Final = 99
+
+
+class StoredTransactionLog(TransactionLog, Protocol):
+    """A log that reads several ids in one statement."""
+
+    async def get_all(self, transactional_ids: Sequence[str]) -> list[Transaction | None]:
+        """Returns the state of each id, in order."""
+
 
 class TransactionServicer(TransactionServiceServicer):
     """Serves a TransactionLog."""
 
-    def __init__(self, log: TransactionLog, manifests: AwaitedManifests) -> None:
+    def __init__(self, log: StoredTransactionLog, manifests: AwaitedManifests) -> None:
         self._log = log
         self._manifests = manifests
 
@@ -33,8 +43,14 @@ class TransactionServicer(TransactionServiceServicer):
     async def GetTransaction(
         self, request: pb.GetTransactionRequest, context: object
     ) -> pb.GetTransactionResponse:
-        state = await self._log.get(request.transactional_id)
-        return pb.GetTransactionResponse(transaction=transaction_to_pb(state) if state else None)
+        ids = [request.transactional_id, *request.further_ids[:_MAX_FURTHER_IDS]]
+        responses = (
+            pb.GetTransactionResponse(transaction=transaction_to_pb(state) if state else None)
+            for state in await self._log.get_all(ids)
+        )
+        first, *further = next(pages(responses))
+        first.further.extend(further)
+        return first
 
     async def PutTransaction(
         self, request: pb.PutTransactionRequest, context: object

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n6aquifer/coordinator/v1/batch_coordinator_service.proto\x12\x16\x61quifer.coordinator.v1\"\xce\x01\n\x14\x43ommitBatchesRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0f\n\x07\x63ommits\x18\x02 \x01(\x0c\x12]\n\x11transactional_ids\x18\x03 \x03(\x0b\x32\x42.aquifer.coordinator.v1.CommitBatchesRequest.TransactionalIdsEntry\x1a\x37\n\x15TransactionalIdsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x03\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"(\n\x15\x43ommitBatchesResponse\x12\x0f\n\x07results\x18\x01 \x01(\x0c\"\xd3\x01\n\x13WriteMarkersRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x13\n\x0bproducer_id\x18\x03 \x01(\x03\x12\x16\n\x0eproducer_epoch\x18\x04 \x01(\x05\x12\x19\n\x11\x63oordinator_epoch\x18\x05 \x01(\x05\x12\x13\n\x0b\x62\x61tch_epoch\x18\x06 \x01(\x05\x12\x0e\n\x06\x63ommit\x18\x07 \x01(\x08\x12\x32\n\nother_logs\x18\x08 \x03(\x0b\x32\x1e.aquifer.coordinator.v1.LogEnd\")\n\x06LogEnd\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x12\n\nend_offset\x18\x02 \x01(\x03\"\'\n\x14WriteMarkersResponse\x12\x0f\n\x07results\x18\x01 \x01(\x0c\"}\n\x11\x46ollowLogsRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0f\n\x07session\x18\x02 \x01(\x03\x12\r\n\x05opens\x18\x03 \x01(\x08\x12\x11\n\tpositions\x18\x04 \x01(\x0c\x12\x11\n\tforgotten\x18\x05 \x03(\x0c\x12\x13\n\x0bmax_wait_ms\x18\x06 \x01(\x05\"%\n\x12\x46ollowLogsResponse\x12\x0f\n\x07updates\x18\x01 \x01(\x0c\"M\n\x0fPollLogsRequest\x12:\n\x07request\x18\x01 \x01(\x0b\x32).aquifer.coordinator.v1.FollowLogsRequest\"P\n\x10PollLogsResponse\x12<\n\x08response\x18\x01 \x01(\x0b\x32*.aquifer.coordinator.v1.FollowLogsResponse\"O\n\x0fSyncLogsRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x10\n\x08mirrored\x18\x03 \x01(\x08\x12\r\n\x05paced\x18\x04 \x01(\x08\"\'\n\x10SyncLogsResponse\x12\x13\n\x0b\x65nd_offsets\x18\x01 \x03(\x03\x32\x99\x04\n\x17\x42\x61tchCoordinatorService\x12l\n\rCommitBatches\x12,.aquifer.coordinator.v1.CommitBatchesRequest\x1a-.aquifer.coordinator.v1.CommitBatchesResponse\x12i\n\x0cWriteMarkers\x12+.aquifer.coordinator.v1.WriteMarkersRequest\x1a,.aquifer.coordinator.v1.WriteMarkersResponse\x12\x63\n\nFollowLogs\x12).aquifer.coordinator.v1.FollowLogsRequest\x1a*.aquifer.coordinator.v1.FollowLogsResponse\x12\x61\n\x08PollLogs\x12\'.aquifer.coordinator.v1.PollLogsRequest\x1a(.aquifer.coordinator.v1.PollLogsResponse(\x01\x30\x01\x12]\n\x08SyncLogs\x12\'.aquifer.coordinator.v1.SyncLogsRequest\x1a(.aquifer.coordinator.v1.SyncLogsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n6aquifer/coordinator/v1/batch_coordinator_service.proto\x12\x16\x61quifer.coordinator.v1\"\xce\x01\n\x14\x43ommitBatchesRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0f\n\x07\x63ommits\x18\x02 \x01(\x0c\x12]\n\x11transactional_ids\x18\x03 \x03(\x0b\x32\x42.aquifer.coordinator.v1.CommitBatchesRequest.TransactionalIdsEntry\x1a\x37\n\x15TransactionalIdsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x03\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"(\n\x15\x43ommitBatchesResponse\x12\x0f\n\x07results\x18\x01 \x01(\x0c\"\x91\x02\n\x13WriteMarkersRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x13\n\x0bproducer_id\x18\x03 \x01(\x03\x12\x16\n\x0eproducer_epoch\x18\x04 \x01(\x05\x12\x19\n\x11\x63oordinator_epoch\x18\x05 \x01(\x05\x12\x13\n\x0b\x62\x61tch_epoch\x18\x06 \x01(\x05\x12\x0e\n\x06\x63ommit\x18\x07 \x01(\x08\x12\x32\n\nother_logs\x18\x08 \x03(\x0b\x32\x1e.aquifer.coordinator.v1.LogEnd\x12<\n\x07\x66urther\x18\t \x03(\x0b\x32+.aquifer.coordinator.v1.WriteMarkersRequest\")\n\x06LogEnd\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x12\n\nend_offset\x18\x02 \x01(\x03\"f\n\x14WriteMarkersResponse\x12\x0f\n\x07results\x18\x01 \x01(\x0c\x12=\n\x07\x66urther\x18\x02 \x03(\x0b\x32,.aquifer.coordinator.v1.WriteMarkersResponse\"}\n\x11\x46ollowLogsRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0f\n\x07session\x18\x02 \x01(\x03\x12\r\n\x05opens\x18\x03 \x01(\x08\x12\x11\n\tpositions\x18\x04 \x01(\x0c\x12\x11\n\tforgotten\x18\x05 \x03(\x0c\x12\x13\n\x0bmax_wait_ms\x18\x06 \x01(\x05\"%\n\x12\x46ollowLogsResponse\x12\x0f\n\x07updates\x18\x01 \x01(\x0c\"M\n\x0fPollLogsRequest\x12:\n\x07request\x18\x01 \x01(\x0b\x32).aquifer.coordinator.v1.FollowLogsRequest\"P\n\x10PollLogsResponse\x12<\n\x08response\x18\x01 \x01(\x0b\x32*.aquifer.coordinator.v1.FollowLogsResponse\"O\n\x0fSyncLogsRequest\x12\r\n\x05shard\x18\x01 \x01(\x05\x12\x0c\n\x04keys\x18\x02 \x03(\x0c\x12\x10\n\x08mirrored\x18\x03 \x01(\x08\x12\r\n\x05paced\x18\x04 \x01(\x08\"\'\n\x10SyncLogsResponse\x12\x13\n\x0b\x65nd_offsets\x18\x01 \x03(\x03\x32\x99\x04\n\x17\x42\x61tchCoordinatorService\x12l\n\rCommitBatches\x12,.aquifer.coordinator.v1.CommitBatchesRequest\x1a-.aquifer.coordinator.v1.CommitBatchesResponse\x12i\n\x0cWriteMarkers\x12+.aquifer.coordinator.v1.WriteMarkersRequest\x1a,.aquifer.coordinator.v1.WriteMarkersResponse\x12\x63\n\nFollowLogs\x12).aquifer.coordinator.v1.FollowLogsRequest\x1a*.aquifer.coordinator.v1.FollowLogsResponse\x12\x61\n\x08PollLogs\x12\'.aquifer.coordinator.v1.PollLogsRequest\x1a(.aquifer.coordinator.v1.PollLogsResponse(\x01\x30\x01\x12]\n\x08SyncLogs\x12\'.aquifer.coordinator.v1.SyncLogsRequest\x1a(.aquifer.coordinator.v1.SyncLogsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,23 +40,23 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_COMMITBATCHESRESPONSE']._serialized_start=291
   _globals['_COMMITBATCHESRESPONSE']._serialized_end=331
   _globals['_WRITEMARKERSREQUEST']._serialized_start=334
-  _globals['_WRITEMARKERSREQUEST']._serialized_end=545
-  _globals['_LOGEND']._serialized_start=547
-  _globals['_LOGEND']._serialized_end=588
-  _globals['_WRITEMARKERSRESPONSE']._serialized_start=590
-  _globals['_WRITEMARKERSRESPONSE']._serialized_end=629
-  _globals['_FOLLOWLOGSREQUEST']._serialized_start=631
-  _globals['_FOLLOWLOGSREQUEST']._serialized_end=756
-  _globals['_FOLLOWLOGSRESPONSE']._serialized_start=758
-  _globals['_FOLLOWLOGSRESPONSE']._serialized_end=795
-  _globals['_POLLLOGSREQUEST']._serialized_start=797
-  _globals['_POLLLOGSREQUEST']._serialized_end=874
-  _globals['_POLLLOGSRESPONSE']._serialized_start=876
-  _globals['_POLLLOGSRESPONSE']._serialized_end=956
-  _globals['_SYNCLOGSREQUEST']._serialized_start=958
-  _globals['_SYNCLOGSREQUEST']._serialized_end=1037
-  _globals['_SYNCLOGSRESPONSE']._serialized_start=1039
-  _globals['_SYNCLOGSRESPONSE']._serialized_end=1078
-  _globals['_BATCHCOORDINATORSERVICE']._serialized_start=1081
-  _globals['_BATCHCOORDINATORSERVICE']._serialized_end=1618
+  _globals['_WRITEMARKERSREQUEST']._serialized_end=607
+  _globals['_LOGEND']._serialized_start=609
+  _globals['_LOGEND']._serialized_end=650
+  _globals['_WRITEMARKERSRESPONSE']._serialized_start=652
+  _globals['_WRITEMARKERSRESPONSE']._serialized_end=754
+  _globals['_FOLLOWLOGSREQUEST']._serialized_start=756
+  _globals['_FOLLOWLOGSREQUEST']._serialized_end=881
+  _globals['_FOLLOWLOGSRESPONSE']._serialized_start=883
+  _globals['_FOLLOWLOGSRESPONSE']._serialized_end=920
+  _globals['_POLLLOGSREQUEST']._serialized_start=922
+  _globals['_POLLLOGSREQUEST']._serialized_end=999
+  _globals['_POLLLOGSRESPONSE']._serialized_start=1001
+  _globals['_POLLLOGSRESPONSE']._serialized_end=1081
+  _globals['_SYNCLOGSREQUEST']._serialized_start=1083
+  _globals['_SYNCLOGSREQUEST']._serialized_end=1162
+  _globals['_SYNCLOGSRESPONSE']._serialized_start=1164
+  _globals['_SYNCLOGSRESPONSE']._serialized_end=1203
+  _globals['_BATCHCOORDINATORSERVICE']._serialized_start=1206
+  _globals['_BATCHCOORDINATORSERVICE']._serialized_end=1743
 # @@protoc_insertion_point(module_scope)

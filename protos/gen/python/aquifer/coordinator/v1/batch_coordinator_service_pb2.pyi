@@ -106,6 +106,7 @@ class WriteMarkersRequest(_message.Message):
     BATCH_EPOCH_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
     OTHER_LOGS_FIELD_NUMBER: _builtins.int
+    FURTHER_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     """Shard."""
     producer_id: _builtins.int
@@ -126,6 +127,10 @@ class WriteMarkersRequest(_message.Message):
     def other_logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogEnd]:
         """The transaction's logs in other shards. The journal gets a notice of their markers, before those of `keys`."""
 
+    @_builtins.property
+    def further(self) -> _containers.RepeatedCompositeFieldContainer[Global___WriteMarkersRequest]:
+        """Up to 500 requests of other transactions for the same shard. If the call fails, any of them may have taken effect."""
+
     def __init__(
         self,
         *,
@@ -137,10 +142,11 @@ class WriteMarkersRequest(_message.Message):
         batch_epoch: _builtins.int = ...,
         commit: _builtins.bool = ...,
         other_logs: _abc.Iterable[Global___LogEnd] | None = ...,
+        further: _abc.Iterable[Global___WriteMarkersRequest] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_epoch", b"batch_epoch", "commit", b"commit", "coordinator_epoch", b"coordinator_epoch", "keys", b"keys", "other_logs", b"other_logs", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "shard", b"shard"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_epoch", b"batch_epoch", "commit", b"commit", "coordinator_epoch", b"coordinator_epoch", "further", b"further", "keys", b"keys", "other_logs", b"other_logs", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "shard", b"shard"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -179,16 +185,22 @@ class WriteMarkersResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     RESULTS_FIELD_NUMBER: _builtins.int
+    FURTHER_FIELD_NUMBER: _builtins.int
     results: _builtins.bytes
     """Packed, in the order of the request."""
+    @_builtins.property
+    def further(self) -> _containers.RepeatedCompositeFieldContainer[Global___WriteMarkersResponse]:
+        """The responses to `further`, in order. An earlier release ignores that field, and leaves this one empty."""
+
     def __init__(
         self,
         *,
         results: _builtins.bytes = ...,
+        further: _abc.Iterable[Global___WriteMarkersResponse] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["results", b"results"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["further", b"further", "results", b"results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

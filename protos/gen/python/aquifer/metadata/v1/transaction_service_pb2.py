@@ -26,7 +26,7 @@ from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_par
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-aquifer/metadata/v1/transaction_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x32\x61quifer/metadata/v1/cluster_metadata_service.proto\"6\n\x10ProducerIdentity\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x03\x12\r\n\x05\x65poch\x18\x02 \x01(\x05\"\xfe\x03\n\x0bTransaction\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x37\n\x08producer\x18\x02 \x01(\x0b\x32%.aquifer.metadata.v1.ProducerIdentity\x12@\n\x11previous_producer\x18\x03 \x01(\x0b\x32%.aquifer.metadata.v1.ProducerIdentity\x12>\n\x0fmarker_producer\x18\x04 \x01(\x0b\x32%.aquifer.metadata.v1.ProducerIdentity\x12\r\n\x05phase\x18\x05 \x01(\t\x12\x37\n\npartitions\x18\x06 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x17\n\x0f\x63luster_version\x18\x07 \x01(\x03\x12\x13\n\x0bhas_offsets\x18\x08 \x01(\x08\x12\x11\n\ttimed_out\x18\t \x01(\x08\x12\x12\n\ntimeout_ms\x18\n \x01(\x03\x12\x12\n\nstarted_ms\x18\x0b \x01(\x03\x12\x12\n\nupdated_ms\x18\x0c \x01(\x03\x12\x19\n\x11\x63oordinator_epoch\x18\r \x01(\x05\x12\x0f\n\x07version\x18\x0e \x01(\x03\x12\x12\n\nlast_ended\x18\x0f \x01(\x0c\x12\x15\n\rdecided_epoch\x18\x10 \x01(\x05\"q\n\x19\x41\x63quireTransactionRequest\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12:\n\x0b\x63oordinator\x18\x02 \x01(\x0b\x32%.aquifer.metadata.v1.GroupCoordinator\"h\n\x1a\x41\x63quireTransactionResponse\x12:\n\x0btransaction\x18\x01 \x01(\x0b\x32 .aquifer.metadata.v1.TransactionH\x00\x88\x01\x01\x42\x0e\n\x0c_transaction\"1\n\x15GetTransactionRequest\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\"d\n\x16GetTransactionResponse\x12:\n\x0btransaction\x18\x01 \x01(\x0b\x32 .aquifer.metadata.v1.TransactionH\x00\x88\x01\x01\x42\x0e\n\x0c_transaction\"N\n\x15PutTransactionRequest\x12\x35\n\x0btransaction\x18\x01 \x01(\x0b\x32 .aquifer.metadata.v1.Transaction\"=\n\x16PutTransactionResponse\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\x12\n\nis_exposed\x18\x02 \x01(\x08\"2\n\x17ListTransactionsRequest\x12\x17\n\x0funfinished_only\x18\x01 \x01(\x08\"R\n\x18ListTransactionsResponse\x12\x36\n\x0ctransactions\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.Transaction\"6\n\x19\x45xpireTransactionsRequest\x12\x19\n\x11updated_before_ms\x18\x01 \x01(\x03\"\x1c\n\x1a\x45xpireTransactionsResponse\"\xe9\x01\n\x13StageOffsetsRequest\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x37\n\x08producer\x18\x02 \x01(\x0b\x32%.aquifer.metadata.v1.ProducerIdentity\x12\x10\n\x08group_id\x18\x03 \x01(\t\x12\x31\n\x07offsets\x18\x04 \x03(\x0b\x32 .aquifer.metadata.v1.GroupOffset\x12:\n\x0b\x63oordinator\x18\x05 \x01(\x0b\x32%.aquifer.metadata.v1.GroupCoordinator\"&\n\x14StageOffsetsResponse\x12\x0e\n\x06staged\x18\x01 \x01(\x08\"\x83\x01\n\x19ListPendingOffsetsRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x37\n\x05\x61\x66ter\x18\x03 \x01(\x0b\x32#.aquifer.metadata.v1.TopicPartitionH\x00\x88\x01\x01\x42\x08\n\x06_after\"g\n\x1aListPendingOffsetsResponse\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.metadata.v1.TopicPartition\x12\x10\n\x08has_more\x18\x02 \x01(\x08\x32\xa7\x06\n\x12TransactionService\x12u\n\x12\x41\x63quireTransaction\x12..aquifer.metadata.v1.AcquireTransactionRequest\x1a/.aquifer.metadata.v1.AcquireTransactionResponse\x12i\n\x0eGetTransaction\x12*.aquifer.metadata.v1.GetTransactionRequest\x1a+.aquifer.metadata.v1.GetTransactionResponse\x12i\n\x0ePutTransaction\x12*.aquifer.metadata.v1.PutTransactionRequest\x1a+.aquifer.metadata.v1.PutTransactionResponse\x12q\n\x10ListTransactions\x12,.aquifer.metadata.v1.ListTransactionsRequest\x1a-.aquifer.metadata.v1.ListTransactionsResponse0\x01\x12u\n\x12\x45xpireTransactions\x12..aquifer.metadata.v1.ExpireTransactionsRequest\x1a/.aquifer.metadata.v1.ExpireTransactionsResponse\x12\x63\n\x0cStageOffsets\x12(.aquifer.metadata.v1.StageOffsetsRequest\x1a).aquifer.metadata.v1.StageOffsetsResponse\x12u\n\x12ListPendingOffsets\x12..aquifer.metadata.v1.ListPendingOffsetsRequest\x1a/.aquifer.metadata.v1.ListPendingOffsetsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-aquifer/metadata/v1/transaction_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x32\x61quifer/metadata/v1/cluster_metadata_service.proto\"6\n\x10ProducerIdentity\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x03\x12\r\n\x05\x65poch\x18\x02 \x01(\x05\"\xfe\x03\n\x0bTransaction\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x37\n\x08producer\x18\x02 \x01(\x0b\x32%.aquifer.metadata.v1.ProducerIdentity\x12@\n\x11previous_producer\x18\x03 \x01(\x0b\x32%.aquifer.metadata.v1.ProducerIdentity\x12>\n\x0fmarker_producer\x18\x04 \x01(\x0b\x32%.aquifer.metadata.v1.ProducerIdentity\x12\r\n\x05phase\x18\x05 \x01(\t\x12\x37\n\npartitions\x18\x06 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x17\n\x0f\x63luster_version\x18\x07 \x01(\x03\x12\x13\n\x0bhas_offsets\x18\x08 \x01(\x08\x12\x11\n\ttimed_out\x18\t \x01(\x08\x12\x12\n\ntimeout_ms\x18\n \x01(\x03\x12\x12\n\nstarted_ms\x18\x0b \x01(\x03\x12\x12\n\nupdated_ms\x18\x0c \x01(\x03\x12\x19\n\x11\x63oordinator_epoch\x18\r \x01(\x05\x12\x0f\n\x07version\x18\x0e \x01(\x03\x12\x12\n\nlast_ended\x18\x0f \x01(\x0c\x12\x15\n\rdecided_epoch\x18\x10 \x01(\x05\"q\n\x19\x41\x63quireTransactionRequest\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12:\n\x0b\x63oordinator\x18\x02 \x01(\x0b\x32%.aquifer.metadata.v1.GroupCoordinator\"h\n\x1a\x41\x63quireTransactionResponse\x12:\n\x0btransaction\x18\x01 \x01(\x0b\x32 .aquifer.metadata.v1.TransactionH\x00\x88\x01\x01\x42\x0e\n\x0c_transaction\"F\n\x15GetTransactionRequest\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x13\n\x0b\x66urther_ids\x18\x02 \x03(\t\"\xa2\x01\n\x16GetTransactionResponse\x12:\n\x0btransaction\x18\x01 \x01(\x0b\x32 .aquifer.metadata.v1.TransactionH\x00\x88\x01\x01\x12<\n\x07\x66urther\x18\x02 \x03(\x0b\x32+.aquifer.metadata.v1.GetTransactionResponseB\x0e\n\x0c_transaction\"N\n\x15PutTransactionRequest\x12\x35\n\x0btransaction\x18\x01 \x01(\x0b\x32 .aquifer.metadata.v1.Transaction\"=\n\x16PutTransactionResponse\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\x12\n\nis_exposed\x18\x02 \x01(\x08\"2\n\x17ListTransactionsRequest\x12\x17\n\x0funfinished_only\x18\x01 \x01(\x08\"R\n\x18ListTransactionsResponse\x12\x36\n\x0ctransactions\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.Transaction\"6\n\x19\x45xpireTransactionsRequest\x12\x19\n\x11updated_before_ms\x18\x01 \x01(\x03\"\x1c\n\x1a\x45xpireTransactionsResponse\"\xe9\x01\n\x13StageOffsetsRequest\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x37\n\x08producer\x18\x02 \x01(\x0b\x32%.aquifer.metadata.v1.ProducerIdentity\x12\x10\n\x08group_id\x18\x03 \x01(\t\x12\x31\n\x07offsets\x18\x04 \x03(\x0b\x32 .aquifer.metadata.v1.GroupOffset\x12:\n\x0b\x63oordinator\x18\x05 \x01(\x0b\x32%.aquifer.metadata.v1.GroupCoordinator\"&\n\x14StageOffsetsResponse\x12\x0e\n\x06staged\x18\x01 \x01(\x08\"\x83\x01\n\x19ListPendingOffsetsRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x37\n\x05\x61\x66ter\x18\x03 \x01(\x0b\x32#.aquifer.metadata.v1.TopicPartitionH\x00\x88\x01\x01\x42\x08\n\x06_after\"g\n\x1aListPendingOffsetsResponse\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.metadata.v1.TopicPartition\x12\x10\n\x08has_more\x18\x02 \x01(\x08\x32\xa7\x06\n\x12TransactionService\x12u\n\x12\x41\x63quireTransaction\x12..aquifer.metadata.v1.AcquireTransactionRequest\x1a/.aquifer.metadata.v1.AcquireTransactionResponse\x12i\n\x0eGetTransaction\x12*.aquifer.metadata.v1.GetTransactionRequest\x1a+.aquifer.metadata.v1.GetTransactionResponse\x12i\n\x0ePutTransaction\x12*.aquifer.metadata.v1.PutTransactionRequest\x1a+.aquifer.metadata.v1.PutTransactionResponse\x12q\n\x10ListTransactions\x12,.aquifer.metadata.v1.ListTransactionsRequest\x1a-.aquifer.metadata.v1.ListTransactionsResponse0\x01\x12u\n\x12\x45xpireTransactions\x12..aquifer.metadata.v1.ExpireTransactionsRequest\x1a/.aquifer.metadata.v1.ExpireTransactionsResponse\x12\x63\n\x0cStageOffsets\x12(.aquifer.metadata.v1.StageOffsetsRequest\x1a).aquifer.metadata.v1.StageOffsetsResponse\x12u\n\x12ListPendingOffsets\x12..aquifer.metadata.v1.ListPendingOffsetsRequest\x1a/.aquifer.metadata.v1.ListPendingOffsetsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,29 +42,29 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ACQUIRETRANSACTIONRESPONSE']._serialized_start=841
   _globals['_ACQUIRETRANSACTIONRESPONSE']._serialized_end=945
   _globals['_GETTRANSACTIONREQUEST']._serialized_start=947
-  _globals['_GETTRANSACTIONREQUEST']._serialized_end=996
-  _globals['_GETTRANSACTIONRESPONSE']._serialized_start=998
-  _globals['_GETTRANSACTIONRESPONSE']._serialized_end=1098
-  _globals['_PUTTRANSACTIONREQUEST']._serialized_start=1100
-  _globals['_PUTTRANSACTIONREQUEST']._serialized_end=1178
-  _globals['_PUTTRANSACTIONRESPONSE']._serialized_start=1180
-  _globals['_PUTTRANSACTIONRESPONSE']._serialized_end=1241
-  _globals['_LISTTRANSACTIONSREQUEST']._serialized_start=1243
-  _globals['_LISTTRANSACTIONSREQUEST']._serialized_end=1293
-  _globals['_LISTTRANSACTIONSRESPONSE']._serialized_start=1295
-  _globals['_LISTTRANSACTIONSRESPONSE']._serialized_end=1377
-  _globals['_EXPIRETRANSACTIONSREQUEST']._serialized_start=1379
-  _globals['_EXPIRETRANSACTIONSREQUEST']._serialized_end=1433
-  _globals['_EXPIRETRANSACTIONSRESPONSE']._serialized_start=1435
-  _globals['_EXPIRETRANSACTIONSRESPONSE']._serialized_end=1463
-  _globals['_STAGEOFFSETSREQUEST']._serialized_start=1466
-  _globals['_STAGEOFFSETSREQUEST']._serialized_end=1699
-  _globals['_STAGEOFFSETSRESPONSE']._serialized_start=1701
-  _globals['_STAGEOFFSETSRESPONSE']._serialized_end=1739
-  _globals['_LISTPENDINGOFFSETSREQUEST']._serialized_start=1742
-  _globals['_LISTPENDINGOFFSETSREQUEST']._serialized_end=1873
-  _globals['_LISTPENDINGOFFSETSRESPONSE']._serialized_start=1875
-  _globals['_LISTPENDINGOFFSETSRESPONSE']._serialized_end=1978
-  _globals['_TRANSACTIONSERVICE']._serialized_start=1981
-  _globals['_TRANSACTIONSERVICE']._serialized_end=2788
+  _globals['_GETTRANSACTIONREQUEST']._serialized_end=1017
+  _globals['_GETTRANSACTIONRESPONSE']._serialized_start=1020
+  _globals['_GETTRANSACTIONRESPONSE']._serialized_end=1182
+  _globals['_PUTTRANSACTIONREQUEST']._serialized_start=1184
+  _globals['_PUTTRANSACTIONREQUEST']._serialized_end=1262
+  _globals['_PUTTRANSACTIONRESPONSE']._serialized_start=1264
+  _globals['_PUTTRANSACTIONRESPONSE']._serialized_end=1325
+  _globals['_LISTTRANSACTIONSREQUEST']._serialized_start=1327
+  _globals['_LISTTRANSACTIONSREQUEST']._serialized_end=1377
+  _globals['_LISTTRANSACTIONSRESPONSE']._serialized_start=1379
+  _globals['_LISTTRANSACTIONSRESPONSE']._serialized_end=1461
+  _globals['_EXPIRETRANSACTIONSREQUEST']._serialized_start=1463
+  _globals['_EXPIRETRANSACTIONSREQUEST']._serialized_end=1517
+  _globals['_EXPIRETRANSACTIONSRESPONSE']._serialized_start=1519
+  _globals['_EXPIRETRANSACTIONSRESPONSE']._serialized_end=1547
+  _globals['_STAGEOFFSETSREQUEST']._serialized_start=1550
+  _globals['_STAGEOFFSETSREQUEST']._serialized_end=1783
+  _globals['_STAGEOFFSETSRESPONSE']._serialized_start=1785
+  _globals['_STAGEOFFSETSRESPONSE']._serialized_end=1823
+  _globals['_LISTPENDINGOFFSETSREQUEST']._serialized_start=1826
+  _globals['_LISTPENDINGOFFSETSREQUEST']._serialized_end=1957
+  _globals['_LISTPENDINGOFFSETSRESPONSE']._serialized_start=1959
+  _globals['_LISTPENDINGOFFSETSRESPONSE']._serialized_end=2062
+  _globals['_TRANSACTIONSERVICE']._serialized_start=2065
+  _globals['_TRANSACTIONSERVICE']._serialized_end=2872
 # @@protoc_insertion_point(module_scope)

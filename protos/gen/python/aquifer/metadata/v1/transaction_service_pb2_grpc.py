@@ -94,7 +94,7 @@ class TransactionServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetTransaction(self, request, context):
-        """Reads a transactional id.
+        """Reads one or more transactional ids.
 
         Errors: none beyond the service's.
         """

@@ -45,7 +45,7 @@ class TransactionServiceStub:
     * `ABORTED` (CONCURRENT_UPDATE): a broker has registered since the caller's cluster version.
     """
     GetTransaction: _grpc.UnaryUnaryMultiCallable[_transaction_service_pb2.GetTransactionRequest, _transaction_service_pb2.GetTransactionResponse]
-    """Reads a transactional id.
+    """Reads one or more transactional ids.
 
     Errors: none beyond the service's.
     """
@@ -96,7 +96,7 @@ class TransactionServiceAsyncStub(TransactionServiceStub):
     * `ABORTED` (CONCURRENT_UPDATE): a broker has registered since the caller's cluster version.
     """
     GetTransaction: _aio.UnaryUnaryMultiCallable[_transaction_service_pb2.GetTransactionRequest, _transaction_service_pb2.GetTransactionResponse]  # type: ignore[assignment]
-    """Reads a transactional id.
+    """Reads one or more transactional ids.
 
     Errors: none beyond the service's.
     """
@@ -156,7 +156,7 @@ class TransactionServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _transaction_service_pb2.GetTransactionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_transaction_service_pb2.GetTransactionResponse, _abc.Awaitable[_transaction_service_pb2.GetTransactionResponse]]:
-        """Reads a transactional id.
+        """Reads one or more transactional ids.
 
         Errors: none beyond the service's.
         """

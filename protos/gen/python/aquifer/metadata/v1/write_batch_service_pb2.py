@@ -27,7 +27,7 @@ from aquifer.metadata.v1 import group_state_service_pb2 as aquifer_dot_metadata_
 from aquifer.metadata.v1 import transaction_service_pb2 as aquifer_dot_metadata_dot_v1_dot_transaction__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-aquifer/metadata/v1/write_batch_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x32\x61quifer/metadata/v1/cluster_metadata_service.proto\x1a-aquifer/metadata/v1/group_state_service.proto\x1a-aquifer/metadata/v1/transaction_service.proto\"\xf1\x02\n\x05Write\x12\x43\n\x0e\x63ommit_offsets\x18\x01 \x01(\x0b\x32).aquifer.metadata.v1.CommitOffsetsRequestH\x00\x12\x45\n\x0fput_transaction\x18\x02 \x01(\x0b\x32*.aquifer.metadata.v1.PutTransactionRequestH\x00\x12\x41\n\rstage_offsets\x18\x03 \x01(\x0b\x32(.aquifer.metadata.v1.StageOffsetsRequestH\x00\x12\x44\n\x0fput_group_state\x18\x04 \x01(\x0b\x32).aquifer.metadata.v1.PutGroupStateRequestH\x00\x12H\n\x11write_share_state\x18\x05 \x01(\x0b\x32+.aquifer.metadata.v1.WriteShareStateRequestH\x00\x42\t\n\x07request\"Q\n\x11WriteBatchRequest\x12*\n\x06writes\x18\x01 \x03(\x0b\x32\x1a.aquifer.metadata.v1.Write\x12\x10\n\x08may_wait\x18\x02 \x01(\x08\"\xca\x01\n\x0bWriteResult\x12\x0f\n\x05\x65rror\x18\x01 \x01(\x0cH\x00\x12\x13\n\tmust_wait\x18\x02 \x01(\x08H\x00\x12\x46\n\x0fput_transaction\x18\x03 \x01(\x0b\x32+.aquifer.metadata.v1.PutTransactionResponseH\x00\x12\x42\n\rstage_offsets\x18\x04 \x01(\x0b\x32).aquifer.metadata.v1.StageOffsetsResponseH\x00\x42\t\n\x07outcome\"G\n\x12WriteBatchResponse\x12\x31\n\x07results\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.WriteResult2r\n\x11WriteBatchService\x12]\n\nWriteBatch\x12&.aquifer.metadata.v1.WriteBatchRequest\x1a\'.aquifer.metadata.v1.WriteBatchResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-aquifer/metadata/v1/write_batch_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x32\x61quifer/metadata/v1/cluster_metadata_service.proto\x1a-aquifer/metadata/v1/group_state_service.proto\x1a-aquifer/metadata/v1/transaction_service.proto\"\xc0\x03\n\x05Write\x12\x43\n\x0e\x63ommit_offsets\x18\x01 \x01(\x0b\x32).aquifer.metadata.v1.CommitOffsetsRequestH\x00\x12\x45\n\x0fput_transaction\x18\x02 \x01(\x0b\x32*.aquifer.metadata.v1.PutTransactionRequestH\x00\x12\x41\n\rstage_offsets\x18\x03 \x01(\x0b\x32(.aquifer.metadata.v1.StageOffsetsRequestH\x00\x12\x44\n\x0fput_group_state\x18\x04 \x01(\x0b\x32).aquifer.metadata.v1.PutGroupStateRequestH\x00\x12H\n\x11write_share_state\x18\x05 \x01(\x0b\x32+.aquifer.metadata.v1.WriteShareStateRequestH\x00\x12M\n\x13\x61\x63quire_transaction\x18\x06 \x01(\x0b\x32..aquifer.metadata.v1.AcquireTransactionRequestH\x00\x42\t\n\x07request\"Q\n\x11WriteBatchRequest\x12*\n\x06writes\x18\x01 \x03(\x0b\x32\x1a.aquifer.metadata.v1.Write\x12\x10\n\x08may_wait\x18\x02 \x01(\x08\"\xb2\x02\n\x0bWriteResult\x12\x0f\n\x05\x65rror\x18\x01 \x01(\x0cH\x00\x12\x13\n\tmust_wait\x18\x02 \x01(\x08H\x00\x12\x46\n\x0fput_transaction\x18\x03 \x01(\x0b\x32+.aquifer.metadata.v1.PutTransactionResponseH\x00\x12\x42\n\rstage_offsets\x18\x04 \x01(\x0b\x32).aquifer.metadata.v1.StageOffsetsResponseH\x00\x12N\n\x13\x61\x63quire_transaction\x18\x05 \x01(\x0b\x32/.aquifer.metadata.v1.AcquireTransactionResponseH\x00\x12\x16\n\x0cis_too_large\x18\x06 \x01(\x08H\x00\x42\t\n\x07outcome\"G\n\x12WriteBatchResponse\x12\x31\n\x07results\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.WriteResult2r\n\x11WriteBatchService\x12]\n\nWriteBatch\x12&.aquifer.metadata.v1.WriteBatchRequest\x1a\'.aquifer.metadata.v1.WriteBatchResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,13 +35,13 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.metadata.v1.write_b
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_WRITE']._serialized_start=217
-  _globals['_WRITE']._serialized_end=586
-  _globals['_WRITEBATCHREQUEST']._serialized_start=588
-  _globals['_WRITEBATCHREQUEST']._serialized_end=669
-  _globals['_WRITERESULT']._serialized_start=672
-  _globals['_WRITERESULT']._serialized_end=874
-  _globals['_WRITEBATCHRESPONSE']._serialized_start=876
-  _globals['_WRITEBATCHRESPONSE']._serialized_end=947
-  _globals['_WRITEBATCHSERVICE']._serialized_start=949
-  _globals['_WRITEBATCHSERVICE']._serialized_end=1063
+  _globals['_WRITE']._serialized_end=665
+  _globals['_WRITEBATCHREQUEST']._serialized_start=667
+  _globals['_WRITEBATCHREQUEST']._serialized_end=748
+  _globals['_WRITERESULT']._serialized_start=751
+  _globals['_WRITERESULT']._serialized_end=1057
+  _globals['_WRITEBATCHRESPONSE']._serialized_start=1059
+  _globals['_WRITEBATCHRESPONSE']._serialized_end=1130
+  _globals['_WRITEBATCHSERVICE']._serialized_start=1132
+  _globals['_WRITEBATCHSERVICE']._serialized_end=1246
 # @@protoc_insertion_point(module_scope)

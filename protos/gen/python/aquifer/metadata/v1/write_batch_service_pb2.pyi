@@ -32,6 +32,7 @@ class Write(_message.Message):
     STAGE_OFFSETS_FIELD_NUMBER: _builtins.int
     PUT_GROUP_STATE_FIELD_NUMBER: _builtins.int
     WRITE_SHARE_STATE_FIELD_NUMBER: _builtins.int
+    ACQUIRE_TRANSACTION_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def commit_offsets(self) -> _cluster_metadata_service_pb2.CommitOffsetsRequest:
         """As `CommitOffsets`."""
@@ -52,6 +53,10 @@ class Write(_message.Message):
     def write_share_state(self) -> _group_state_service_pb2.WriteShareStateRequest:
         """As `WriteShareState`."""
 
+    @_builtins.property
+    def acquire_transaction(self) -> _transaction_service_pb2.AcquireTransactionRequest:
+        """As `AcquireTransaction`."""
+
     def __init__(
         self,
         *,
@@ -60,12 +65,13 @@ class Write(_message.Message):
         stage_offsets: _transaction_service_pb2.StageOffsetsRequest | None = ...,
         put_group_state: _group_state_service_pb2.PutGroupStateRequest | None = ...,
         write_share_state: _group_state_service_pb2.WriteShareStateRequest | None = ...,
+        acquire_transaction: _transaction_service_pb2.AcquireTransactionRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["commit_offsets", b"commit_offsets", "put_group_state", b"put_group_state", "put_transaction", b"put_transaction", "request", b"request", "stage_offsets", b"stage_offsets", "write_share_state", b"write_share_state"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acquire_transaction", b"acquire_transaction", "commit_offsets", b"commit_offsets", "put_group_state", b"put_group_state", "put_transaction", b"put_transaction", "request", b"request", "stage_offsets", b"stage_offsets", "write_share_state", b"write_share_state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_offsets", b"commit_offsets", "put_group_state", b"put_group_state", "put_transaction", b"put_transaction", "request", b"request", "stage_offsets", b"stage_offsets", "write_share_state", b"write_share_state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acquire_transaction", b"acquire_transaction", "commit_offsets", b"commit_offsets", "put_group_state", b"put_group_state", "put_transaction", b"put_transaction", "request", b"request", "stage_offsets", b"stage_offsets", "write_share_state", b"write_share_state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_request: _TypeAlias = _typing.Literal["commit_offsets", "put_transaction", "stage_offsets", "put_group_state", "write_share_state"]  # noqa: Y015
+    _WhichOneofReturnType_request: _TypeAlias = _typing.Literal["commit_offsets", "put_transaction", "stage_offsets", "put_group_state", "write_share_state", "acquire_transaction"]  # noqa: Y015
     _WhichOneofArgType_request: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_request) -> _WhichOneofReturnType_request | None: ...
 
@@ -109,10 +115,14 @@ class WriteResult(_message.Message):
     MUST_WAIT_FIELD_NUMBER: _builtins.int
     PUT_TRANSACTION_FIELD_NUMBER: _builtins.int
     STAGE_OFFSETS_FIELD_NUMBER: _builtins.int
+    ACQUIRE_TRANSACTION_FIELD_NUMBER: _builtins.int
+    IS_TOO_LARGE_FIELD_NUMBER: _builtins.int
     error: _builtins.bytes
     """The encoded `google.rpc.Status` with which its RPC would have failed."""
     must_wait: _builtins.bool
     """It has to wait for the bucket, so repeat it with `may_wait`. It may have taken effect."""
+    is_too_large: _builtins.bool
+    """Its response is too large for a batch, so repeat it with its own RPC. It has taken effect."""
     @_builtins.property
     def put_transaction(self) -> _transaction_service_pb2.PutTransactionResponse:
         """The response of `PutTransaction`."""
@@ -121,6 +131,10 @@ class WriteResult(_message.Message):
     def stage_offsets(self) -> _transaction_service_pb2.StageOffsetsResponse:
         """The response of `StageOffsets`."""
 
+    @_builtins.property
+    def acquire_transaction(self) -> _transaction_service_pb2.AcquireTransactionResponse:
+        """The response of `AcquireTransaction`."""
+
     def __init__(
         self,
         *,
@@ -128,12 +142,14 @@ class WriteResult(_message.Message):
         must_wait: _builtins.bool = ...,
         put_transaction: _transaction_service_pb2.PutTransactionResponse | None = ...,
         stage_offsets: _transaction_service_pb2.StageOffsetsResponse | None = ...,
+        acquire_transaction: _transaction_service_pb2.AcquireTransactionResponse | None = ...,
+        is_too_large: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "must_wait", b"must_wait", "outcome", b"outcome", "put_transaction", b"put_transaction", "stage_offsets", b"stage_offsets"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acquire_transaction", b"acquire_transaction", "error", b"error", "is_too_large", b"is_too_large", "must_wait", b"must_wait", "outcome", b"outcome", "put_transaction", b"put_transaction", "stage_offsets", b"stage_offsets"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "must_wait", b"must_wait", "outcome", b"outcome", "put_transaction", b"put_transaction", "stage_offsets", b"stage_offsets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acquire_transaction", b"acquire_transaction", "error", b"error", "is_too_large", b"is_too_large", "must_wait", b"must_wait", "outcome", b"outcome", "put_transaction", b"put_transaction", "stage_offsets", b"stage_offsets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["error", "must_wait", "put_transaction", "stage_offsets"]  # noqa: Y015
+    _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["error", "must_wait", "put_transaction", "stage_offsets", "acquire_transaction", "is_too_large"]  # noqa: Y015
     _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_outcome) -> _WhichOneofReturnType_outcome | None: ...
 

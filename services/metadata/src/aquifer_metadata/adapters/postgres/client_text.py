@@ -15,12 +15,15 @@ class ClientText(TypeDecorator[str]):
 
     def process_bind_param(self, value: str | None, dialect: Dialect) -> str | None:
         """Encodes a value for storage."""
-        if value and ("\0" in value or value.startswith(_MARKER)):
-            return _MARKER + value.encode().hex()
-        return value
+        return value and to_stored_text(value)
 
     def process_result_value(self, value: str | None, dialect: Dialect) -> str | None:
         return value and from_stored_text(value)
+
+
+def to_stored_text(value: str) -> str:
+    """Encodes a value of a `ClientText` column."""
+    return _MARKER + value.encode().hex() if "\0" in value or value.startswith(_MARKER) else value
 
 
 def from_stored_text(value: str) -> str:

@@ -21,6 +21,7 @@ logger = structlog.get_logger(__name__)
 
 _MAX_BATCHES: Final = 8
 """Further calls wait undecoded. That bounds an iteration of the event loop, and so the time that a lease's renewal waits."""
+_MAX_RESULT_BYTES: Final = 4 << 10
 _STORED: Final = pb.WriteResult()
 _MUST_WAIT: Final = pb.WriteResult(must_wait=True)
 
@@ -60,21 +61,30 @@ class WriteBatchServicer(WriteBatchServiceServicer):
                 is_done = await self._offsets.commit(
                     commit.group_id, offsets, coordination_from_pb(commit), may_wait=may_wait
                 )
-                return _STORED if is_done else _MUST_WAIT
-            case "put_transaction":
-                stored = await self._transactions.PutTransaction(write.put_transaction, context)
-                return pb.WriteResult(put_transaction=stored)
-            case "stage_offsets":
-                staged = await self._transactions.StageOffsets(write.stage_offsets, context)
-                return pb.WriteResult(stage_offsets=staged)
             case "put_group_state" if write.put_group_state.version:
                 await self._groups.PutGroupState(write.put_group_state, context)
-                return _STORED
+                is_done = True
             case "write_share_state":
-                if write.write_share_state.is_first and not may_wait:
-                    return _MUST_WAIT
-                await self._groups.WriteShareState(write.write_share_state, context)
-                return _STORED
+                if is_done := may_wait or not write.write_share_state.is_first:
+                    await self._groups.WriteShareState(write.write_share_state, context)
+            case _:
+                return await self._write_transaction(write, context)
+        return _STORED if is_done else _MUST_WAIT
+
+    async def _write_transaction(self, write: pb.Write, context: object) -> pb.WriteResult:
+        transactions = self._transactions
+        match write.WhichOneof("request"):
+            case "put_transaction":
+                stored = await transactions.PutTransaction(write.put_transaction, context)
+                return pb.WriteResult(put_transaction=stored)
+            case "stage_offsets":
+                staged = await transactions.StageOffsets(write.stage_offsets, context)
+                return pb.WriteResult(stage_offsets=staged)
+            case "acquire_transaction":
+                state = await transactions.AcquireTransaction(write.acquire_transaction, context)
+                if state.ByteSize() > _MAX_RESULT_BYTES:
+                    return pb.WriteResult(is_too_large=True)
+                return pb.WriteResult(acquire_transaction=state)
         raise InvalidRequestError("a batch cannot have this write; send it with its own RPC")
 
 

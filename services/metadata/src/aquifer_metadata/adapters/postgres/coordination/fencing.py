@@ -11,14 +11,14 @@ from typing import Final
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.runtime.gathered import RequestBatcher
-from sqlalchemy import text
 from sqlalchemy.exc import DataError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.domain.coordination import check_coordinator
 
-_REGISTRATIONS: Final = text("""
+_REGISTRATIONS: Final = DriverStatement("""
 SELECT array_agg(ARRAY[broker_id, broker_epoch]) FILTER (WHERE alive) AS live_epochs,
   greatest(max(broker_epoch), (SELECT removed_broker_epoch FROM cluster), 0) AS newest_epoch FROM broker
 """)
@@ -43,7 +43,7 @@ async def _fenced(
 ) -> dict[Coordination | None, AquiferError]:
     if not (named := set(filter(None, coordinations))):
         return {}
-    pairs, newest_epoch = (await connection.execute(_REGISTRATIONS)).one()
+    [(pairs, newest_epoch)] = await _REGISTRATIONS.rows(connection, {})
     live_epochs = dict(pairs or ())
     errors: dict[Coordination | None, AquiferError] = {}
     for coordination in named:

@@ -1,5 +1,6 @@
 """Offsets of consumer groups."""
 
+import json
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
@@ -9,7 +10,8 @@ from sqlalchemy import ColumnElement, bindparam, delete, select, text, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.rows import names_one_of, to_uuid
+from aquifer_metadata.adapters.postgres.client_text import from_stored_text, to_stored_text
+from aquifer_metadata.adapters.postgres.cluster.rows import names_one_of
 from aquifer_metadata.adapters.postgres.coordination import offset_expiry
 from aquifer_metadata.adapters.postgres.coordination.fencing import (
     FencedBatches,
@@ -17,27 +19,25 @@ from aquifer_metadata.adapters.postgres.coordination.fencing import (
 )
 from aquifer_metadata.adapters.postgres.coordination.group_rewind import without_lost_records
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.tables import group_offset, topic, topic_partition
 
 _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms", "retention_ms")
 _REPLACED = (*_VALUES, "topic_id", "retained_from_ms")
 _COLUMNS = ("group_id", "topic", "partition", *_REPLACED)
+_NAMES = ", ".join(f'"{name}"' for name in _COLUMNS)
 # One statement for all rows, because each statement fires the triggers that mark changes.
 # A rebuild that undoes an offset which only rises makes its group repeat records. One that undoes any other makes the group skip some.
-_COMMIT = (
-    text(f"""
+_COMMIT = DriverStatement(f"""
 WITH stored AS (
-  INSERT INTO group_offset AS o ({", ".join(f'"{name}"' for name in _COLUMNS)}, is_exposed)
-  SELECT *, true FROM unnest({", ".join(f":{name}" for name in _COLUMNS)})
+  INSERT INTO group_offset AS o ({_NAMES}, is_exposed)
+  SELECT {_NAMES}, true FROM json_populate_recordset(NULL::group_offset, CAST(%(rows)s AS json))
   ON CONFLICT (group_id, topic, partition) DO UPDATE SET {", ".join(f'"{name}" = excluded."{name}"' for name in _REPLACED)},
     is_exposed = nullif(o.is_exposed OR excluded."offset" < o."offset" OR (o."offset" < 0 AND excluded."offset" >= 0)
       OR o.topic_id <> excluded.topic_id, false)
   RETURNING group_id, topic, partition, is_exposed)
 SELECT group_id, topic, partition FROM stored WHERE is_exposed
 """)
-    .bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _COLUMNS))
-    .columns(group_offset.c.group_id, group_offset.c.topic, group_offset.c.partition)
-)
 _KEY = ("group_id", "topic", "partition", "offset")
 _SECURED = text(f"""
 UPDATE group_offset SET is_exposed = NULL WHERE ctid = ANY (ARRAY(
@@ -189,22 +189,20 @@ async def _store_commits(connection: AsyncConnection, commits: Sequence[_Commit]
         for commit in commits
         for value in commit.offsets
     }
-    keys = sorted(latest)
-    values = [latest[key] for key in keys]
-    columns = {
-        "group_id": [group_id for group_id, _, _ in keys],
-        **{
-            name: [getattr(value, name) for value in values]
-            for name in ("topic", "partition", *_VALUES)
-        },
-        "topic_id": [to_uuid(value.topic_id) if value.topic_id else None for value in values],
-        # Brokers that send no topic id do not store their classic groups either.
-        "retained_from_ms": [
-            value.commit_timestamp_ms if value.topic_id else None for value in values
-        ],
-    }
-    exposed = set(map(tuple, await connection.execute(_COMMIT, columns)))
+    rows = [_row(key[0], latest[key]) for key in sorted(latest)]
+    marked = await _COMMIT.rows(connection, {"rows": json.dumps(rows, ensure_ascii=False)})
+    exposed = {(from_stored_text(group_id), name, number) for group_id, name, number in marked}
     return [bool(exposed) and not exposed.isdisjoint(commit.keys) for commit in commits]
+
+
+def _row(group_id: str, value: GroupOffset) -> dict[str, object]:
+    return {name: getattr(value, name) for name in ("topic", "partition", *_VALUES)} | {
+        "group_id": to_stored_text(group_id),
+        "metadata": to_stored_text(value.metadata),
+        "topic_id": value.topic_id.raw.hex() if value.topic_id else None,
+        # Brokers that send no topic id do not store their classic groups either.
+        "retained_from_ms": value.commit_timestamp_ms if value.topic_id else None,
+    }
 
 
 async def _note_secured(connection: AsyncConnection, commits: Sequence[_Commit]) -> list[None]:

@@ -2,7 +2,6 @@
 
 import itertools
 from collections.abc import AsyncIterator, Sequence
-from functools import partial
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
@@ -15,14 +14,12 @@ from aquifer_core.cluster_metadata.transactions import (
 )
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from sqlalchemy import BigInteger, ColumnElement, Row, case, cast, func, select, text, update
-from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy import BigInteger, Row, bindparam, case, cast, func, select, text, true, update
+from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.coordination.fencing import (
-    FencedBatches,
-    check_coordination,
-)
+from aquifer_metadata.adapters.postgres.client_text import ClientText
+from aquifer_metadata.adapters.postgres.coordination.fencing import FencedBatches
 from aquifer_metadata.adapters.postgres.coordination.pending_offsets import Staging, resolve, stage
 from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -56,7 +53,34 @@ _CREATE: Final = (
     insert(transaction_log)
     .values(version=cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger))
     .on_conflict_do_nothing()
-    .returning(_COLUMNS.version)
+    .returning(_COLUMNS.transactional_id, _COLUMNS.version)
+)
+_IDS: Final = bindparam("ids", type_=ARRAY(ClientText))
+# The trigger `insert_once` takes these locks row by row, which could deadlock two batches.
+_LOCK_NEW: Final = text("""
+SELECT pg_advisory_xact_lock(CAST(CAST(CAST('transaction_log' AS regclass) AS oid) AS int), bucket)
+FROM (SELECT DISTINCT hashtext(id) & 255 AS bucket FROM unnest(:ids) id ORDER BY 1) buckets
+""").bindparams(_IDS)
+_NAMED: Final = func.unnest(_IDS).table_valued("id").render_derived()
+_VERSIONS: Final = transaction_log.alias()
+# It reads no old versions of a row; see `engine.versioned_rows`.
+_LATEST: Final = (
+    select(_VERSIONS)
+    .where(_VERSIONS.c.transactional_id == _NAMED.c.id)
+    .order_by(_VERSIONS.c.version.desc())
+    .limit(1)
+    .lateral()
+)
+_CURRENT: Final = select(_LATEST).select_from(_NAMED.join(_LATEST, true()))
+_FOUND: Final = _CURRENT.subquery().c
+_TAKE_OVER: Final = (
+    update(transaction_log)
+    .where(
+        _COLUMNS.transactional_id == _FOUND.transactional_id,
+        _COLUMNS.version.between(_FOUND.version, MAX_COUNTER),
+    )
+    .values(TAKEOVER)
+    .returning(transaction_log)
 )
 _IS_NEXT: Final = "stored.version = given.version - 1"
 
@@ -67,36 +91,29 @@ class SqlTransactionLog:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._updates = BatchedUpdate(database, transaction_log, _IS_NEXT, counter="version")
+        self._takeovers = FencedBatches(database, _take_over)
+        self._creations = FencedBatches(database, _create)
         self._decisions = FencedBatches(database, self._decide)
         self._stagings = FencedBatches(database, stage)
 
     async def acquire(
         self, transactional_id: str, coordination: Coordination
     ) -> Transaction | None:
-        statement = (
-            update(transaction_log)
-            .where(_is_row_of(transactional_id))
-            .values(TAKEOVER)
-            .returning(transaction_log)
-        )
-
-        async def work(connection: AsyncConnection) -> Transaction | None:
-            row = (await connection.execute(statement)).one_or_none()
-            await check_coordination(connection, coordination)
-            return transaction_from_row(row) if row else None
-
-        return await self._database.write(work)
+        return await self._takeovers.write(transactional_id, coordination)
 
     async def get(self, transactional_id: str) -> Transaction | None:
-        rows = await self._database.rows(
-            select(transaction_log).where(_is_row_of(transactional_id))
-        )
-        return transaction_from_row(rows[0]) if rows else None
+        [state] = await self.get_all([transactional_id])
+        return state
+
+    async def get_all(self, transactional_ids: Sequence[str]) -> list[Transaction | None]:
+        rows = await self._database.rows(_CURRENT, {"ids": list(set(transactional_ids))})
+        states = {row.transactional_id: transaction_from_row(row) for row in rows}
+        return list(map(states.get, transactional_ids))
 
     async def put(self, transaction: Transaction) -> Stored:
         expected, key = transaction.version, transaction.transactional_id
         if not expected:
-            written = await self._database.write(partial(_create, transaction))
+            written = await self._creations.write(transaction, None)
         else:
             is_replaced = await (
                 self._decisions.write(transaction, None)
@@ -156,11 +173,31 @@ class SqlTransactionLog:
         return replaced
 
 
-async def _create(transaction: Transaction, connection: AsyncConnection) -> int | None:
-    values = transaction_values(transaction)
-    del values["version"]
-    version: int | None = await connection.scalar(_CREATE, values)
-    return version
+async def _take_over(
+    connection: AsyncConnection, ids: Sequence[str]
+) -> list[Transaction | ConcurrentUpdateError | None]:
+    """Of two takeovers of one id, the earlier is refused. Two coordinators must never have the same epoch."""
+    places = {key: place for place, key in enumerate(ids)}
+    rows = await connection.execute(_TAKE_OVER, {"ids": sorted(places)})
+    states = {row.transactional_id: transaction_from_row(row) for row in rows}
+    return [
+        states.get(key)
+        if places[key] == place
+        else ConcurrentUpdateError(f"transactional id {key!r} was taken over again")
+        for place, key in enumerate(ids)
+    ]
+
+
+async def _create(connection: AsyncConnection, new: Sequence[Transaction]) -> list[int | None]:
+    """Returns the first version of each id, or None if it exists."""
+    rows: dict[str, dict[str, Any]] = {}
+    for transaction in new:
+        values = rows.setdefault(transaction.transactional_id, transaction_values(transaction))
+        values.pop("version", None)
+    await connection.execute(_LOCK_NEW, {"ids": list(rows)})
+    created = await connection.execute(_CREATE, list(rows.values()))
+    versions: dict[str, int] = dict(created.all())
+    return [versions.pop(transaction.transactional_id, None) for transaction in new]
 
 
 def _resolves_offsets(transaction: Transaction) -> bool:
@@ -174,15 +211,6 @@ def _next_row(transaction: Transaction) -> dict[str, Any]:
         "last_ended": "\\x" + transaction.last_ended.hex(),
     }
     return transaction_values(transaction) | changed
-
-
-def _is_row_of(transactional_id: str) -> ColumnElement[bool]:
-    """Selects an id's row without reading its old versions; see `engine.versioned_rows`."""
-    rows = transaction_log.alias().c
-    current = select(rows.version).where(rows.transactional_id == transactional_id)
-    version = current.order_by(rows.version.desc()).limit(1).scalar_subquery()
-    is_current = _COLUMNS.version.between(version, MAX_COUNTER)
-    return (_COLUMNS.transactional_id == transactional_id) & is_current
 
 
 def transaction_values(transaction: Transaction) -> dict[str, Any]:

@@ -26,10 +26,13 @@ class DriverStatement:
     async def rows(
         self, connection: AsyncConnection, values: Mapping[str, Any]
     ) -> list[Sequence[Any]]:
-        """Returns all rows. It begins no transaction, but joins one that the connection is in."""
+        """Returns all rows."""
         pooled = connection.sync_connection
         assert pooled is not None
         driver = cast("psycopg.AsyncConnection[Sequence[Any]]", pooled.connection.driver_connection)
+        # SQLAlchemy would not commit a transaction that only the driver has begun.
+        if not (driver.autocommit or connection.in_transaction()):
+            await connection.begin()
         self._runs += 1
         # The driver keeps a bounded number of prepared statements, by their text.
         plan = f" -- plan {self._runs // self._replan_runs}" if self._replan_runs else ""

@@ -1,0 +1,106 @@
+"""Sends concurrent writes together, in a few calls at a time."""
+
+import asyncio
+import contextvars
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
+
+from aquifer_core.bounds.services import BATCHED_WRITES
+from aquifer_core.runtime.recent_waits import RecentWaits
+from google.protobuf.message import Message
+
+from aquifer_rpc.client.call_limit import waited_too_long
+
+MAX_WAIT_S: Final = 5.0
+_MAX_CALLS: Final = 4
+_MAX_BYTES: Final = 256 << 10
+_OVERLAP_S: Final = 0.02
+"""A batch starts beside a running one only this long after it. Sooner, it would mostly make both smaller."""
+
+
+class _Waiting[W, R](NamedTuple):
+    write: W
+    arrived_s: float
+    context: contextvars.Context
+    result: asyncio.Future[R]
+
+
+class CallBatches[W: Message, R]:
+    """Sends a lone write at once, and otherwise whatever has gathered meanwhile. No write is ever sent twice.
+
+    Unlike in a `RequestBatcher`, each call has a task of its own, so that a caller who gives up does not interrupt the others' writes.
+
+    Attributes:
+        waits: The time from a write's arrival to its result.
+    """
+
+    def __init__(self, send: Callable[[Sequence[W]], Awaitable[Sequence[R]]]) -> None:
+        """`send` returns the results in order, within a deadline. Its error is that of every write."""
+        self.waits: Final = RecentWaits()
+        self._send = send
+        self._waiting: deque[_Waiting[W, R]] = deque()
+        self._calls: set[asyncio.Task[None]] = set()
+        self._started_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def submit(self, write: W) -> asyncio.Future[R]:
+        """Queues a write. It is never sent if its result is cancelled first, or if its turn takes longer than `MAX_WAIT_S`."""
+        result: asyncio.Future[R] = asyncio.get_running_loop().create_future()
+        self._waiting.append(_Waiting(write, time.monotonic(), contextvars.copy_context(), result))
+        if not self._timer:
+            self._start_if_due()
+        return result
+
+    def _start_if_due(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+            self._timer = None
+        if not self._waiting or len(self._calls) >= _MAX_CALLS:
+            return
+        loop, now_s = asyncio.get_running_loop(), time.monotonic()
+        if self._calls and (left_s := self._started_s + _OVERLAP_S - now_s) > 0:
+            self._timer = loop.call_later(max(left_s, 0.001), self._start_if_due)
+            return
+        self._started_s = now_s
+        # The call belongs to the trace of its first write.
+        call = loop.create_task(self._call(), context=self._waiting[0].context)
+        self._calls.add(call)
+        call.add_done_callback(self._ended)
+
+    def _ended(self, call: asyncio.Task[None]) -> None:
+        self._calls.discard(call)
+        self._start_if_due()
+
+    async def _call(self) -> None:
+        batch = self._take()
+        self._start_if_due()
+        if not batch:
+            return
+        try:
+            results = await self._send([each.write for each in batch])
+            for each, result in zip(batch, results, strict=True):
+                if not each.result.done():
+                    each.result.set_result(result)
+        except Exception as error:
+            for each in batch:
+                if not each.result.done():
+                    each.result.set_exception(error)
+        finally:
+            for each in batch:
+                each.result.cancel()  # It has no effect unless this task was cancelled.
+        self.waits.note(time.monotonic() - batch[0].arrived_s)
+
+    def _take(self) -> list[_Waiting[W, R]]:
+        batch: list[_Waiting[W, R]] = []
+        size_bytes, oldest_s = 0, time.monotonic() - MAX_WAIT_S
+        while self._waiting and len(batch) < BATCHED_WRITES.most and size_bytes < _MAX_BYTES:
+            if (each := self._waiting.popleft()).result.done():
+                continue
+            if each.arrived_s < oldest_s:
+                each.result.set_exception(waited_too_long(MAX_WAIT_S))
+            else:
+                batch.append(each)
+                size_bytes += each.write.ByteSize()
+        return batch
