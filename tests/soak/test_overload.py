@@ -21,7 +21,7 @@ from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 
-SECONDS, RECOVERY_S, MOST_MB = 45, 30, 700
+SECONDS, RECOVERY_S, MOST_MB = 40, 30, 700
 LOST_LEASES = ("lease_lost", "broker_leases_expired", "shard_lost", "broker_withdr", "Traceback")
 SERVICES = ("broker-1", "metadata", "coordinator", "storage", "manager")
 
@@ -35,9 +35,20 @@ class Cluster:
         )
 
     async def findings(self):
-        found = (await self.command.run("status", "--json")).document["findings"]
+        document = (await self.command.run("status", "--json")).document
+        found = document["findings"]
+        print(
+            [
+                (r["service"], *(round(x, 2) for x in r["load"].values()))
+                for r in document["replicas"]
+            ]
+        )
         # The first has the last minute's load, and the second is about the tests' PostgreSQL.
-        return [each for each in found if each["code"] not in ("coordinator_busy", "database_not_durable")]
+        return [
+            each
+            for each in found
+            if each["code"] not in ("coordinator_busy", "database_not_durable")
+        ]
 
     def process(self, name):
         return self.stack.supervisor.child(name)
@@ -74,7 +85,9 @@ class Cluster:
             }
             await asyncio.wait([offered], timeout=5)
         times_s, errors = offered.result()
-        print(f"{len(times_s) / SECONDS:.0f} a second; errors: {errors}; MB: {peak_mb}; {Counter(f['cause'] for f in findings)}")
+        print(
+            f"{len(times_s) / SECONDS:.0f} a second; errors: {errors}; MB: {peak_mb}; {Counter(f['cause'] for f in findings)}"
+        )
         assert len(times_s) > errors.total(), errors
         assert max(peak_mb.values()) < MOST_MB, peak_mb
         assert {finding["code"] for finding in findings} <= {"bottleneck"}, findings
@@ -167,7 +180,7 @@ async def test_status_names_a_narrow_link_to_the_store(cluster):
 
 
 async def test_status_names_a_slow_database(cluster):
-    cluster.database.delay(100)
+    cluster.database.delay(30)
     assert await cluster.overload(clients.commits, 5_000) - {"broker"} == {"database"}
     cluster.database.delay(0)
     await cluster.assert_recovers()

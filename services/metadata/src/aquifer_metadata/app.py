@@ -57,6 +57,7 @@ from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
 )
 from aquifer.metadata.v1.write_batch_service_pb2_grpc import add_WriteBatchServiceServicer_to_server
 from aquifer_core.bounds.services import REPLICA_WATCHES
+from aquifer_core.concurrency.intake import Intake
 from aquifer_core.health.roster import Load
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.client.peers import Peers
@@ -137,6 +138,7 @@ from aquifer_metadata.servicer.cluster.cluster_metadata_servicer import (
     ClusterMetadataServicer,
     ClusterStores,
 )
+from aquifer_metadata.servicer.cluster.intake_guard import IntakeGuard
 from aquifer_metadata.servicer.cluster.write_batch_servicer import WriteBatchServicer
 from aquifer_metadata.servicer.cluster_recovery_servicer import ClusterRecoveryServicer
 from aquifer_metadata.servicer.conversion_servicer import ConversionServicer
@@ -212,6 +214,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             SqlManifestDemand(database, signal), durability, lambda: levels.level, SystemClock()
         )
         attendance = Attendance(SqlRosterStore(database), SystemClock())
+        intake = Intake()
         server = GrpcServer(
             settings.grpc,
             name="metadata",
@@ -219,7 +222,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             probes={DATABASE: database.reserved.probe},
             stalls={DATABASE_LOGIN: database.connector.login_refusal},
             endless_methods=_ENDLESS_METHODS,
-            guard=AwaitingGuard(DatabaseGuard(detector, levels), manifests),
+            guard=IntakeGuard(AwaitingGuard(DatabaseGuard(detector, levels), manifests), intake),
             # A client that watches each partition on its own reopens all its watches at once.
             max_waiting_calls=2 * REPLICA_WATCHES.most,
         )
@@ -245,7 +248,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
                 "standby detection", durability.poll, interval_s=POLL_INTERVAL_S, backoff_max_s=2.0
             ),
             SupervisedLoop("trial login", database.connector.try_login, interval_s=LOGIN_TRIAL_S),
-            *_serve_cluster(settings, server, database, signal, manifests, levels=levels),
+            *_serve_cluster(
+                settings, server, database, signal, manifests, levels=levels, intake=intake
+            ),
             *_serve_remote_logs(settings, server, database, signal),
             *_serve_reports(
                 server, database, signal, attendance, levels, fates=_fates(settings, database)
@@ -463,6 +468,7 @@ def _serve_cluster(
     manifests: AwaitedManifests,
     *,
     levels: LevelKeeper,
+    intake: Intake,
 ) -> list[SupervisedLoop]:
     """Adds the services for the state of broker nodes, and returns their loops."""
     stores = _cluster_stores(settings, database, signal, manifests)
@@ -476,7 +482,7 @@ def _serve_cluster(
     server.add(add_GroupStateServiceServicer_to_server, groups)
     server.add(
         add_WriteBatchServiceServicer_to_server,
-        WriteBatchServicer(stores.groups, transactions, groups),
+        WriteBatchServicer(stores.groups, transactions, groups, intake),
     )
     server.add(add_GroupLagServiceServicer_to_server, GroupLagServicer(SqlGroupLagStore(database)))
     access = SqlAccessStore(database, signal)

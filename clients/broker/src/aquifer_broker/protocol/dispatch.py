@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol
 
 import structlog
 from aquifer_core.bounds.requests import RESPONSE_BYTES, RESPONSE_ELEMENTS
+from aquifer_core.concurrency.intake import Intake
 from aquifer_core.errors import InvalidRequestError
 from kio.schema.errors import ErrorCode
 
@@ -21,7 +22,6 @@ from aquifer_broker.protocol.codec import (
     decode,
     encode,
 )
-from aquifer_broker.protocol.intake import Intake
 from aquifer_broker.protocol.pacing import AbandonedRequestError, Pace, Pacer
 from aquifer_broker.protocol.refusals import refusal
 from aquifer_broker.protocol.repeats import without_repeats

@@ -1,13 +1,13 @@
 """Serves `WriteBatchService` with the servicers of the single RPCs."""
 
 import asyncio
-from contextlib import nullcontext
 from typing import Final
 
 import structlog
 from aquifer.metadata.v1 import write_batch_service_pb2 as pb
 from aquifer.metadata.v1.write_batch_service_pb2_grpc import WriteBatchServiceServicer
 from aquifer_core.bounds.services import BATCHED_WRITES
+from aquifer_core.concurrency.intake import Intake
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from aquifer_rpc.convert.cluster import coordination_from_pb, group_offset_from_pb
 from aquifer_rpc.errors import to_status
@@ -19,34 +19,44 @@ from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
 
 logger = structlog.get_logger(__name__)
 
-_MAX_BATCHES: Final = 8
-"""Further calls wait undecoded. That bounds an iteration of the event loop, and so the time that a lease's renewal waits."""
 _MAX_RESULT_BYTES: Final = 4 << 10
 _STORED: Final = pb.WriteResult()
 _MUST_WAIT: Final = pb.WriteResult(must_wait=True)
 
 
 class WriteBatchServicer(WriteBatchServiceServicer):
-    """Starts all writes of a call at once, so that the stores can gather them."""
+    """Runs the writes of a call concurrently, so that the stores can gather them."""
 
     def __init__(
-        self, offsets: GroupStore, transactions: TransactionServicer, groups: GroupStateServicer
+        self,
+        offsets: GroupStore,
+        transactions: TransactionServicer,
+        groups: GroupStateServicer,
+        intake: Intake,
     ) -> None:
         self._offsets = offsets
         self._transactions = transactions
         self._groups = groups
-        self._turns = asyncio.Semaphore(_MAX_BATCHES)
+        self._intake = intake
 
     async def WriteBatch(
         self, request: pb.WriteBatchRequest, context: object
     ) -> pb.WriteBatchResponse:
         BATCHED_WRITES.check(len(request.writes))
-        may_wait = request.may_wait
-        async with nullcontext() if may_wait else self._turns:
-            outcomes = await asyncio.gather(
-                *(self._write(write, context, may_wait=may_wait) for write in request.writes),
-                return_exceptions=True,
-            )
+        writes: list[asyncio.Task[pb.WriteResult]] = []
+        try:
+            for write in request.writes:
+                if not self._intake.is_open:
+                    await self._intake.wait(id(request))
+                # Started at once, it counts toward the time slice.
+                writing = self._write(write, context, may_wait=request.may_wait)
+                writes.append(asyncio.create_task(writing, eager_start=True))
+        except asyncio.CancelledError:
+            for task in writes:
+                task.cancel()
+            await asyncio.gather(*writes, return_exceptions=True)
+            raise
+        outcomes = await asyncio.gather(*writes, return_exceptions=True)
         # The caller retries an outage with another replica, as it would a single RPC.
         for outcome in outcomes:
             if isinstance(outcome, UnavailableError):

@@ -1,7 +1,7 @@
 """Bounds the requests that start in one iteration of the event loop.
 
 Renewing a lease, accepting a connection and finishing a request each take several iterations. Without a bound, every iteration would
-serve all of thousands of connections.
+serve all of thousands of callers.
 """
 
 import asyncio
@@ -17,9 +17,9 @@ type _Queue = deque[asyncio.Future[None]]
 
 
 class Intake:
-    """Lets requests start for one time slice in each iteration. The others wait, at most one for each connection.
+    """Lets requests start for one time slice in each iteration. The others wait.
 
-    Turns go round the senders, so that a client with one connection is served as often as one with thousands.
+    Turns go round the senders, so that a sender with one request waits for one turn of each other sender, however many requests they have.
     """
 
     def __init__(self) -> None:
