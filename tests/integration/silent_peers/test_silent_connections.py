@@ -14,6 +14,7 @@ from aquifer_client.kafka import connection as probed
 from aquifer_client.kafka.brokers import UnreachableError
 from aquifer_client.kafka.wire import Connections
 from aquifer_client.topic_metadata.kafka_log import KafkaLog
+from aquifer_rpc import keepalive
 from aquifer_rpc.server.lifecycle import _options
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.broker.listener import Listeners, connection_count, under_both_loops
@@ -105,7 +106,13 @@ async def test_both_brokers_give_up_a_forgotten_connection(listeners):
         await eventually(lambda: not connection_count(server))
 
 
-async def test_a_grpc_server_ends_the_calls_of_a_client_that_answers_no_ping():
+@pytest.mark.parametrize(("fault", "timeout_s"), [("frozen", 0.4), ("vanished", 2)])
+async def test_a_grpc_server_ends_the_calls_of_a_client_that_answers_no_ping(
+    fault, timeout_s, monkeypatch
+):
+    """The kernel alone gives up a host that has vanished."""
+    if fault == "vanished":
+        monkeypatch.setattr(keepalive, "_TIMEOUTS_PER_PING", 1000)
     ended = asyncio.Event()
 
     async def watch(_request, _context):
@@ -118,7 +125,7 @@ async def test_a_grpc_server_ends_the_calls_of_a_client_that_answers_no_ping():
     methods = {"Watch": grpc.unary_stream_rpc_method_handler(watch)}
     server = grpc.aio.server(
         handlers=[grpc.method_handlers_generic_handler("test", methods)],
-        options=_options(GrpcServerSettings(keepalive_time_s=1, keepalive_timeout_s=2)),
+        options=_options(GrpcServerSettings(keepalive_time_s=1, keepalive_timeout_s=timeout_s)),
     )
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
@@ -126,7 +133,10 @@ async def test_a_grpc_server_ends_the_calls_of_a_client_that_answers_no_ping():
         async with TcpProxy(port) as proxy, grpc.aio.insecure_channel(proxy.address) as channel:
             call = channel.unary_stream("/test/Watch")(b"")
             assert await call.read() == b"first"
-            proxy.pause()
+            if fault == "frozen":
+                proxy.pause()
+            else:
+                await proxy.vanish()
             # By itself, gRPC waits a minute for the answer to a ping.
             await asyncio.wait_for(ended.wait(), 40)
     finally:

@@ -26,6 +26,7 @@ from aquifer_rpc.client.resolver import Resolver, authority_of, replicas_of
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.flow_control import window_options
+from aquifer_rpc.keepalive import keepalive_options
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_rpc.tls.credentials import client_credentials
 from aquifer_rpc.tls.files import client_files
@@ -273,11 +274,7 @@ def _options(settings: GrpcClientSettings, authority: str | None) -> list[tuple[
         ("grpc.max_receive_message_length", settings.max_message_bytes),
         ("grpc.max_send_message_length", settings.max_message_bytes),
         *window_options(settings.stream_window_bytes),
-        ("grpc.keepalive_time_ms", int(settings.keepalive_time_s * 1000)),
-        ("grpc.keepalive_timeout_ms", int(settings.keepalive_timeout_s * 1000)),
-        # The option above bounds only unacknowledged TCP data, and a proxy acknowledges all.
-        ("grpc.http2.ping_timeout_ms", int(settings.keepalive_timeout_s * 1000)),
-        ("grpc.keepalive_permit_without_calls", 1),
+        *keepalive_options(settings.keepalive_time_s, settings.keepalive_timeout_s),
         ("grpc.http2.max_pings_without_data", 0),
         # gRPC's name for the time a connection attempt may take.
         ("grpc.min_reconnect_backoff_ms", int(settings.connect_timeout_s * 1000)),

@@ -102,7 +102,7 @@ class GrpcServerSettings(Group):
     keepalive_time_s: PositiveFloat = 3.0
     """Idle time before a keepalive ping."""
     keepalive_timeout_s: PositiveFloat = 6.0
-    """The connection is closed if a ping is not acknowledged within this time."""
+    """The connection is closed if the peer's host acknowledges nothing for this long, or a ping has no answer for five times as long."""
     min_ping_interval_s: PositiveFloat = 5.0
     """Clients that ping more often are disconnected."""
     max_connection_s: PositiveFloat | None = None
@@ -145,7 +145,7 @@ class GrpcClientSettings(Group):
     keepalive_time_s: PositiveFloat = 20.0
     """Idle time before a keepalive ping; at least the server's `min_ping_interval_s`."""
     keepalive_timeout_s: PositiveFloat = 10.0
-    """The connection is closed if a ping is not acknowledged within this time."""
+    """The connection is closed if the peer's host acknowledges nothing for this long, or a ping has no answer for five times as long."""
     connect_timeout_s: PositiveFloat = 2.0
     """Time to connect or to answer a probe, after which a replica is avoided."""
     reconnect_backoff_min_s: PositiveFloat = 0.1

@@ -8,6 +8,7 @@ import asyncio
 import contextvars
 import time
 from collections.abc import Callable
+from itertools import count
 from math import ceil, inf
 from typing import Final
 
@@ -19,24 +20,27 @@ from aquifer_rpc.client.endpoints import Endpoint, Health
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.client.probe import SLOW_WRITES, Probed, probe
 from aquifer_rpc.client.resolver import Resolver, is_name
+from aquifer_rpc.client.traffic import Traffic
 
 logger = structlog.get_logger(__name__)
 
 _TICK_S: Final = 0.5
 _URGENT_INTERVAL_S: Final = 0.9
 _CALM_INTERVAL_S: Final = 2.9
-_QUIET_S: Final = 1.9
-"""How long a sole replica may send nothing to waiting calls before it is probed. These periods end just before a tick."""
+_SOLE_INTERVAL_S: Final = 1.9
+"""How long a sole replica may keep a call open before it is probed. These periods end just before a tick."""
 _MAX_SLOWNESS: Final = 16
 _SLOW_FOR_S: Final = 60.0
-_DEADLINE_PATIENCES: Final = 10
+_PROBE_DEADLINE_S: Final = 600.0
+"""Silence is judged much earlier, but on a narrow link the answer queues behind all data."""
 
 
 class Monitor:
     """Keeps the health of a channel's endpoints current, from the first call until `close`.
 
     Replicas that have rivals are probed every three seconds, and every second while they keep a call waiting or are avoided. A sole
-    replica is probed only if it is quiet or has failed, so a channel to one costs nothing while it is idle or gets responses.
+    replica is probed only while a call has been open for long, or after a failure, so a channel to one costs nothing while it is
+    idle or its calls are short.
     """
 
     def __init__(
@@ -128,14 +132,14 @@ class Monitor:
         was_silent = endpoint.health is Health.SILENT
         asked = self._probe(endpoint, endpoint.channel)
         try:
-            await _wait(_TICK_S if was_silent else patience_s, asked)
-            while not asked.done() and endpoint.heard_s > time.monotonic() - patience_s:
-                await _wait(_TICK_S, asked)
+            await _wait(min(_TICK_S, patience_s), asked)
+            if not asked.done():
+                await self._wait_while_alive(endpoint, asked, patience_s, was_silent=was_silent)
             if not asked.done():
                 self._record(endpoint, Probed(Health.SILENT, f"no answer for {patience_s:g} s"))
                 await self._try_new_connection(endpoint, asked, patience_s)
                 if not was_silent and endpoint.health < Health.REFUSING:
-                    # A busy host or a narrow link must not lose its calls again and again.
+                    # A busy host, or a proxy that has swallowed an upload, must not lose its calls again and again.
                     endpoint.slowness = min(2 * endpoint.slowness, _MAX_SLOWNESS)
             else:
                 self._record(endpoint, asked.result())
@@ -148,6 +152,38 @@ class Monitor:
             asked.cancel()
             endpoint.probed_s = time.monotonic()
             endpoint.examination = None
+
+    async def _wait_while_alive(
+        self,
+        endpoint: Endpoint,
+        asked: asyncio.Task[Probed],
+        patience_s: float,
+        *,
+        was_silent: bool,
+    ) -> None:
+        """Waits for the rest of the patience, and beyond it while responses arrive or bytes move.
+
+        Meanwhile it repeats the probe. A server that hears nothing sends a ping, which would time out behind its own data.
+        """
+        traffic, repeats = Traffic(endpoint.target), []
+        left_s = 0.0 if was_silent else patience_s - _TICK_S
+        finding = None if was_silent else self._tasks.start(traffic.find())
+        try:
+            for tick in count():
+                is_heard = endpoint.heard_s > time.monotonic() - patience_s
+                is_alive = traffic.is_moving(patience_s) or is_heard
+                if asked.done() or not (is_alive or left_s > 0):
+                    return
+                if is_alive and tick % 2:
+                    repeats.append(self._probe(endpoint, endpoint.channel))
+                await _wait(min(left_s, _TICK_S) if left_s > 0 else _TICK_S, asked)
+                left_s -= _TICK_S
+        finally:
+            if finding is not None:
+                finding.cancel()
+            # gRPC's servers answer some cancellations with a ping.
+            for repeat in () if asked.done() else repeats:
+                repeat.cancel()
 
     async def _try_new_connection(
         self, endpoint: Endpoint, asked: asyncio.Task[Probed], patience_s: float
@@ -171,10 +207,9 @@ class Monitor:
             await spare.close()
 
     def _probe(self, endpoint: Endpoint, channel: grpc.aio.Channel) -> asyncio.Task[Probed]:
-        deadline_s = _DEADLINE_PATIENCES * self._patience_s * endpoint.slowness
         is_new = self._endpoints.may_be_starting
         return self._tasks.start(
-            probe(channel, endpoint.target, deadline_s, may_be_starting=is_new)
+            probe(channel, endpoint.target, _PROBE_DEADLINE_S, may_be_starting=is_new)
         )
 
     def _record(self, endpoint: Endpoint, probed: Probed) -> None:
@@ -221,7 +256,7 @@ def _is_due(endpoint: Endpoint, now_s: float, has_rivals: bool) -> bool:
         return age_s >= _URGENT_INTERVAL_S
     if has_rivals:
         return age_s >= (_URGENT_INTERVAL_S if waited_s >= _TICK_S else _CALM_INTERVAL_S)
-    return min(age_s, waited_s, now_s - endpoint.heard_s) >= _QUIET_S
+    return min(age_s, waited_s) >= _SOLE_INTERVAL_S
 
 
 def _is_answered(task: asyncio.Task[Probed]) -> bool:

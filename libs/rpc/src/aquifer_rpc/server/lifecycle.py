@@ -18,6 +18,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 from aquifer_rpc.auth.audit import reporting_suppressed
 from aquifer_rpc.auth.authorizer import Authorizer
 from aquifer_rpc.flow_control import window_options
+from aquifer_rpc.keepalive import keepalive_options
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.connection_limits import connection_options
 from aquifer_rpc.server.guard import CallGuard
@@ -298,11 +299,7 @@ def _options(settings: GrpcServerSettings) -> list[tuple[str, int]]:
         ("grpc.max_receive_message_length", settings.max_message_bytes),
         ("grpc.max_send_message_length", settings.max_message_bytes),
         *window_options(settings.stream_window_bytes),
-        ("grpc.keepalive_time_ms", int(settings.keepalive_time_s * 1000)),
-        ("grpc.keepalive_timeout_ms", int(settings.keepalive_timeout_s * 1000)),
-        # The option above bounds only unacknowledged TCP data, and a proxy acknowledges all.
-        ("grpc.http2.ping_timeout_ms", int(settings.keepalive_timeout_s * 1000)),
-        ("grpc.keepalive_permit_without_calls", 1),
+        *keepalive_options(settings.keepalive_time_s, settings.keepalive_timeout_s),
         *_connection_age(settings),
         *connection_options(settings),
         ("grpc.http2.min_ping_interval_without_data_ms", int(settings.min_ping_interval_s * 1000)),

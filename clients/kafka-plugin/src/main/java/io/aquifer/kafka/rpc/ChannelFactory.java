@@ -11,7 +11,6 @@ import io.grpc.ClientInterceptor;
 import io.grpc.ManagedChannel;
 import io.grpc.MethodDescriptor;
 import io.grpc.netty.NettyChannelBuilder;
-import io.netty.channel.AdaptiveRecvByteBufAllocator;
 import io.netty.channel.ChannelOption;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
@@ -19,9 +18,6 @@ import java.util.concurrent.TimeUnit;
 /** Creates channels from the settings. */
 final class ChannelFactory {
     private static final int MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
-    private static final int MIN_READ_BYTES = 2048;
-    /** With Netty's 64 KiB, a piece takes sixteen system calls. */
-    private static final int MAX_READ_BYTES = 512 * 1024;
 
     private final Settings settings;
     private final Optional<BearerToken> token;
@@ -38,8 +34,9 @@ final class ChannelFactory {
      *
      * @param target as configured; certificates name it, not the addresses it resolves to.
      * @param material null for plaintext.
+     * @param onData runs whenever data arrives, on a thread that must not block.
      */
-    ManagedChannel open(HostPort address, HostPort target, TlsMaterial material) {
+    ManagedChannel open(HostPort address, HostPort target, TlsMaterial material, Runnable onData) {
         NettyChannelBuilder builder = NettyChannelBuilder.forAddress(address.host(), address.port())
                 .userAgent(ClusterLevel.USER_AGENT)
                 .maxInboundMessageSize(MAX_MESSAGE_BYTES)
@@ -48,7 +45,7 @@ final class ChannelFactory {
                 .keepAliveTimeout(settings.number(Property.KEEPALIVE_TIMEOUT_MS), TimeUnit.MILLISECONDS)
                 .keepAliveWithoutCalls(true)
                 .withOption(ChannelOption.CONNECT_TIMEOUT_MILLIS, settings.number(Property.CONNECT_TIMEOUT_MS))
-                .withOption(ChannelOption.RECVBUF_ALLOCATOR, new AdaptiveRecvByteBufAllocator(MIN_READ_BYTES, MIN_READ_BYTES, MAX_READ_BYTES))
+                .withOption(ChannelOption.RECVBUF_ALLOCATOR, new WatchedReads(onData))
                 // Retries at two levels multiply; ours know RetryInfo.
                 .disableRetry();
         witness.ifPresent(each -> builder.intercept(exceptForProbes(each)));

@@ -58,7 +58,8 @@ public final class Endpoints implements AutoCloseable {
         ChannelFactory factory = new ChannelFactory(settings);
         Resolver resolver = new Resolver(settings.endpoints(), lookup, route -> new Endpoint(
                 route.shown(),
-                new RenewedChannel(tlsFiles, material -> factory.open(route.dialed(), route.target(), material)),
+                new RenewedChannel(route.dialed(), tlsFiles,
+                        (material, onData) -> factory.open(route.dialed(), route.target(), material, onData)),
                 new Health(settings.duration(Property.ENDPOINT_DOWN_MS))));
         resolver.start(settings.duration(Property.DNS_REFRESH_MS), settings.duration(Property.CONNECT_TIMEOUT_MS));
         return new Endpoints(resolver, tlsFiles, settings);

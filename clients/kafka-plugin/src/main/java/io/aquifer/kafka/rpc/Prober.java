@@ -2,6 +2,8 @@ package io.aquifer.kafka.rpc;
 
 import io.aquifer.kafka.rpc.Health.Rank;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongPredicate;
@@ -23,6 +25,8 @@ final class Prober implements Callable<Duration> {
     private static final int ANSWER_TICKS = 20;
     /** A replica that was only busy answers on both connections within this time of each other. */
     private static final int LATE_ANSWER_TICKS = 10;
+    private static final int REPEAT_TICKS = 10;
+    private static final int QUEUE_TICKS = 2;
     private static final String STORE_WRITES = "object store writes";
 
     private final String name;
@@ -66,14 +70,32 @@ final class Prober implements Callable<Duration> {
         return INTERVAL;
     }
 
-    /** Waits for the answer. On a slow link it queues behind the data of calls, so their progress starts the wait again. */
+    /**
+     * Waits for the answer. On a slow link it queues behind the data of calls, so their progress starts the wait again.
+     *
+     * <p>Meanwhile it repeats the check. A server that hears nothing sends a ping, which would time out behind its own data.
+     */
     private void awaitWhileCallsProgress(HealthCheck check, int ticks) throws InterruptedException {
         long progress = channel.progress();
-        for (int quiet = 0; quiet < ticks && !check.await(TICK_MS); quiet++) {
-            if (progress != channel.progress()) {
-                progress = channel.progress();
-                suspectedNanos = System.nanoTime();
-                quiet = 0;
+        SendQueues queues = channel.sendQueues();
+        List<HealthCheck> repeats = new ArrayList<>();
+        try {
+            for (int tick = 1, quiet = 0, repeated = 0; quiet < ticks && !check.await(TICK_MS); tick++, quiet++) {
+                boolean isSending = tick % QUEUE_TICKS == 0 && channel.isUploading() && queues.hasShrunk();
+                if (isSending || progress != channel.progress()) {
+                    progress = channel.progress();
+                    suspectedNanos = System.nanoTime();
+                    quiet = 0;
+                    if (tick - repeated >= REPEAT_TICKS) {
+                        repeats.add(channel.check());
+                        repeated = tick;
+                    }
+                }
+            }
+        } finally {
+            // The services answer some cancellations with a ping.
+            if (!check.isDone()) {
+                repeats.forEach(HealthCheck::close);
             }
         }
     }

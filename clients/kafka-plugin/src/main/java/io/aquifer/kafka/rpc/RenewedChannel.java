@@ -1,5 +1,6 @@
 package io.aquifer.kafka.rpc;
 
+import io.aquifer.kafka.config.HostPort;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientCall;
@@ -14,8 +15,9 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.function.Function;
+import java.util.function.BiFunction;
 import java.util.function.Supplier;
 
 /**
@@ -66,11 +68,16 @@ final class RenewedChannel extends Channel {
     /** Counts a call's signs of life, and tells it why it was aborted. */
     private final class Observer<A> extends SimpleForwardingClientCallListener<A> {
         private final Connection connection;
+        private final boolean isUpload;
         private boolean wasReady;
 
-        Observer(ClientCall.Listener<A> listener, Connection connection) {
+        Observer(ClientCall.Listener<A> listener, Connection connection, boolean isUpload) {
             super(listener);
             this.connection = connection;
+            this.isUpload = isUpload;
+            if (isUpload) {
+                uploads.incrementAndGet();
+            }
         }
 
         @Override
@@ -91,6 +98,9 @@ final class RenewedChannel extends Channel {
 
         @Override
         public void onClose(Status status, Metadata trailers) {
+            if (isUpload) {
+                uploads.decrementAndGet();
+            }
             // A response of the service has trailers, and keeps its status.
             boolean isAborted = connection.abortedBecause != null && !status.isOk() && trailers.keys().isEmpty();
             super.onClose(isAborted ? Status.UNAVAILABLE.withDescription(connection.abortedBecause) : status, trailers);
@@ -98,7 +108,9 @@ final class RenewedChannel extends Channel {
     }
 
     private final AtomicLong progress = new AtomicLong();
-    private final Function<TlsMaterial, ManagedChannel> make;
+    private final AtomicInteger uploads = new AtomicInteger();
+    private final BiFunction<TlsMaterial, Runnable, ManagedChannel> make;
+    private final HostPort dialed;
     private final TlsFiles files;
     private final List<Connection> retired = new ArrayList<>();
     private Connection current;
@@ -108,9 +120,10 @@ final class RenewedChannel extends Channel {
      * Connects with the first call.
      *
      * @param files null for plaintext.
-     * @param make makes a connection with material, null for plaintext.
+     * @param make makes a connection with material, null for plaintext, that runs a callback when data arrives.
      */
-    RenewedChannel(TlsFiles files, Function<TlsMaterial, ManagedChannel> make) {
+    RenewedChannel(HostPort dialed, TlsFiles files, BiFunction<TlsMaterial, Runnable, ManagedChannel> make) {
+        this.dialed = dialed;
         this.files = files;
         this.make = make;
         this.current = made();
@@ -124,7 +137,7 @@ final class RenewedChannel extends Channel {
             @Override
             public void start(Listener<A> listener, Metadata headers) {
                 try {
-                    super.start(new Observer<>(listener, connection), headers);
+                    super.start(new Observer<>(listener, connection, !method.getType().clientSendsOneMessage()), headers);
                 } finally {
                     if (begun.compareAndSet(false, true)) {
                         begun(connection);
@@ -153,9 +166,19 @@ final class RenewedChannel extends Channel {
         return new Spare();
     }
 
-    /** A number that rises whenever a call receives a message or gets rid of buffered data. */
+    /** A number that rises whenever data arrives, or a call gets rid of buffered data. */
     long progress() {
         return progress.get();
+    }
+
+    /** Begins to watch what the kernel has yet to deliver. */
+    SendQueues sendQueues() {
+        return new SendQueues(dialed);
+    }
+
+    /** Whether a call with a stream of requests is in flight. */
+    boolean isUploading() {
+        return uploads.get() > 0;
     }
 
     /** Fails the calls in flight as unavailable, by closing the connections that have had any. */
@@ -269,7 +292,7 @@ final class RenewedChannel extends Channel {
 
     private Connection made() {
         TlsMaterial material = files == null ? null : files.material();
-        return new Connection(material, make.apply(material));
+        return new Connection(material, make.apply(material, progress::incrementAndGet));
     }
 
     /** Shuts down replaced channels on which no call is starting; gRPC lets their running calls finish. */

@@ -27,6 +27,8 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.condition.EnabledOnOs;
+import org.junit.jupiter.api.condition.OS;
 import org.junit.jupiter.api.io.TempDir;
 
 /** Replicas that fail without closing their connections. Every time-out is an hour, so only the probes can rescue a call. */
@@ -163,6 +165,38 @@ class FailoverTest {
             assertArrayEquals(log, read.readAllBytes());
         }
         assertEquals(List.of(0L), near.fetchedFrom);
+    }
+
+    @Test
+    void aReadOverANarrowLinkStaysWhileItsReaderPauses() throws Exception {
+        connectToBoth();
+        path.narrow();
+        try (InputStream read = store.fetch(segment.metadata(), 0, null)) {
+            awaitChecksOfTheOther(7);
+            path.mend();
+            assertArrayEquals(log, read.readAllBytes());
+        }
+        assertEquals(List.of(), far.fetches);
+        assertEquals(List.of(0L), near.fetchedFrom);
+    }
+
+    @Test
+    @EnabledOnOs(OS.LINUX)
+    void aCopyOverANarrowLinkStays() throws Exception {
+        segment = BuiltSegment.of(folder, 16_000);
+        connectToBoth();
+        path.narrow();
+        Future<?> copy = inBackground(this::copy);
+        awaitChecksOfTheOther(7);
+        path.mend();
+        copy.get();
+        assertEquals(List.of(), far.calls);
+        assertEquals(List.of("copy"), near.calls);
+    }
+
+    private void awaitChecksOfTheOther(int count) throws Exception {
+        int checks = far.health.checks.get();
+        eventually("the other one has been probed", () -> far.health.checks.get() >= checks + count);
     }
 
     private void connectToBoth() throws Exception {

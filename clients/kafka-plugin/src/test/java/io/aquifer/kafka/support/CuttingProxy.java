@@ -17,6 +17,7 @@ public final class CuttingProxy implements AutoCloseable {
     private final Set<Socket> forgotten = ConcurrentHashMap.newKeySet();
     private volatile boolean refusing;
     private volatile boolean frozen;
+    private volatile long pauseMs;
 
     /** A proxy to {@code host:port}. */
     public CuttingProxy(String address) throws IOException {
@@ -47,9 +48,15 @@ public final class CuttingProxy implements AutoCloseable {
         forgotten.addAll(open);
     }
 
+    /** Lets about 256 KiB pass in a second, in each direction of each connection. */
+    public void narrow() {
+        pauseMs = 30;
+    }
+
     /** Takes connections and passes bytes again. */
     public void mend() {
         frozen = false;
+        pauseMs = 0;
         refusing = false;
     }
 
@@ -92,6 +99,7 @@ public final class CuttingProxy implements AutoCloseable {
                     Thread.sleep(10);
                 }
                 to.getOutputStream().write(buffer, 0, count);
+                Thread.sleep(pauseMs);
             }
         } catch (IOException | InterruptedException error) {
             // Cut.

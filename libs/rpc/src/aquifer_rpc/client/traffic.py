@@ -1,0 +1,113 @@
+"""Asks the kernel whether bytes move on this process's connections to an address.
+
+gRPC shows only whole messages, and one of those can take many seconds on a narrow link. Only Linux has the counters. Elsewhere,
+and through an HTTP proxy, nothing seems to move.
+"""
+
+import asyncio
+import os
+import socket
+import struct
+import time
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from math import inf
+from typing import Final, NamedTuple
+
+_DESCRIPTORS: Final = "/proc/self/fd"
+_DESCRIPTORS_PER_STEP: Final = 500
+_TCP_INFO: Final = struct.Struct("=44xI4xI64xQQ8xI52xQQ")
+"""The fields of `struct tcp_info` that `_Counters` has."""
+_MIN_RECEIVED_BYTES: Final = 1024
+"""Less may be the pings and window updates that gRPC sends even for a process that hangs."""
+_REPLY_MS: Final = 100
+"""What is sent this soon after something has arrived may only be the reply to a ping."""
+
+
+class _Counters(NamedTuple):
+    """The state of one TCP connection."""
+
+    sent_ago_ms: int
+    received_ago_ms: int
+    acknowledged_bytes: int
+    received_bytes: int
+    unsent_bytes: int
+    sent_bytes: int
+    resent_bytes: int
+
+    def has_moved_since(self, before: _Counters) -> bool:
+        """Whether data has arrived, or a backlog has shrunk without ending. The kernel of a frozen peer takes small requests at once."""
+        written_bytes = before.sent_bytes - before.resent_bytes + before.unsent_bytes
+        is_draining = before.acknowledged_bytes < self.acknowledged_bytes < written_bytes
+        return is_draining or self.received_bytes - before.received_bytes >= _MIN_RECEIVED_BYTES
+
+    def is_unanswered(self, for_s: float) -> bool:
+        """Whether nothing has arrived for that long, although something was sent."""
+        return self.received_ago_ms >= max(1000 * for_s, self.sent_ago_ms + _REPLY_MS)
+
+
+class Traffic:
+    """The connections to one address while a probe waits there. Run `find` once, and call `is_moving` at short intervals."""
+
+    def __init__(self, target: str) -> None:
+        host, _, self._port = target.rpartition(":")
+        self._host = _address(host.strip("[]"))
+        self._counters: dict[int, _Counters] = {}
+        self._moved_s: dict[int, float] = {}
+
+    async def find(self) -> None:
+        """Looks through the open files in steps, because a broker may have very many."""
+        with suppress(OSError), os.scandir(_DESCRIPTORS) as entries:
+            for number, entry in enumerate(entries, 1):
+                if counters := self._read(descriptor := int(entry.name)):
+                    self._counters[descriptor] = counters
+                if number % _DESCRIPTORS_PER_STEP == 0:
+                    await asyncio.sleep(0)
+
+    def is_moving(self, within_s: float) -> bool:
+        """Whether a connection has moved data in that time.
+
+        gRPC does not tell which one a channel uses, so it is false if any other connection is unanswered.
+        """
+        now_s, earlier, self._counters = time.monotonic(), self._counters, {}
+        for descriptor, before in earlier.items():
+            if counters := self._read(descriptor):
+                self._counters[descriptor] = counters
+                if counters.has_moved_since(before):
+                    self._moved_s[descriptor] = now_s
+        still = [
+            counters
+            for descriptor, counters in self._counters.items()
+            if self._moved_s.get(descriptor, -inf) <= now_s - within_s
+        ]
+        has_moved = len(still) < len(self._counters)
+        return has_moved and not any(counters.is_unanswered(within_s) for counters in still)
+
+    def _read(self, descriptor: int) -> _Counters | None:
+        """Returns None unless the descriptor is a TCP connection to the address. It is only borrowed, and may be closed at any time."""
+        with suppress(OSError, struct.error):
+            # With this flag, Python leaves the socket's mode alone. The family only sizes a buffer.
+            kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
+            borrowed = socket.socket(socket.AF_INET6, kind, 0, descriptor)
+            try:
+                if self._is_target(borrowed.getpeername()):
+                    raw = borrowed.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+                    return _Counters(*_TCP_INFO.unpack(raw))
+            finally:
+                borrowed.detach()
+        return None
+
+    def _is_target(self, peer: object) -> bool:
+        """Of a name that gRPC resolves by itself, only the port is known."""
+        match peer:
+            case (str(host), int(port), *_):
+                return str(port) == self._port and self._host in (None, _address(host))
+        return False
+
+
+def _address(host: str) -> IPv4Address | IPv6Address | None:
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return None
+    return getattr(address, "ipv4_mapped", None) or address
