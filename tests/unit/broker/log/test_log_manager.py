@@ -102,6 +102,16 @@ async def test_retention_runs_periodically(tmp_path: Path) -> None:
         await eventually(lambda: not list(log.directory.glob("*.deleted")))
 
 
+async def test_a_short_expiration_of_producers_is_checked_as_often(tmp_path: Path) -> None:
+    settings = LogManagerSettings(producer_id_expiration_ms=1)
+    async with _manager(tmp_path, settings=settings) as manager:
+        log = await manager.open_log(_partition())
+        batch = client_batch(5, producer_id=7, epoch=0, sequence=0, timestamp_ms=1)
+        await log.append(batch, leader_epoch=0)
+        assert log.active_producers()
+        await eventually(lambda: not log.active_producers())
+
+
 async def test_logs_are_spread_over_the_dirs(tmp_path: Path) -> None:
     first, second = tmp_path / "a", tmp_path / "b"
     async with _manager(first, second) as manager:

@@ -70,12 +70,13 @@ class LogMaintenance:
         self._flush_loop = SupervisedLoop(
             "log_flush", self.flush_rolled, interval_s=_FLUSH_INTERVAL_S
         )
+        expiration_s = settings.producer_id_expiration_ms / 1000
         self._loops = [
             self._flush_loop,
             SupervisedLoop(
                 "producer_expiration",
                 self.expire_producers,
-                interval_s=_PRODUCER_EXPIRATION_INTERVAL_S,
+                interval_s=min(_PRODUCER_EXPIRATION_INTERVAL_S, max(1.0, expiration_s)),
             ),
             SupervisedLoop(
                 "log_retention",

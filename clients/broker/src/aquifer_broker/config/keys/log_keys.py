@@ -101,6 +101,6 @@ LOG_DEFINITIONS: Final = (
     positive_int(
         "producer.id.expiration.ms",
         86_400_000,
-        "Time after which the state of an inactive producer expires.",
+        "Time after which the state of an inactive producer expires. Coordinated topics use the coordinator's setting instead.",
     ),
 )
