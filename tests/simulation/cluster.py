@@ -277,8 +277,8 @@ class Cluster:
         properties = _BROKER_TIMERS | {
             **({"node.id": name[-1]} if name in self.disks else _STATELESS),
             **({"broker.rack": zone_of(name), **_REBALANCING} if self.layout.has_zones else {}),
-            **self.options.get(name, {}),
             "listeners": f"PLAINTEXT://{self.address(name)}",
+            **self.options.get(name, {}),
             "log.dirs": str(self.folders(name)[-1]),
             "auto.create.topics.enable": "false",
             "aquifer.metadata.endpoints": self.endpoints("metadata"),

@@ -296,3 +296,11 @@ def test_a_lower_factor_drops_the_replica_that_is_down():
     cluster.stop(0)
     goal = Goal(topics=frozenset("t"), replication_factor=2, min_insync_replicas={"t": 2})
     assert cluster.reach(goal).placement == [(1, 2), (2, 1)]
+
+
+def test_a_broker_that_is_held_back_gets_replicas_only_if_the_others_are_too_few():
+    brokers = [broker(0), broker(1), broker(2, "", "withdrawn", "differs=it has no listener A")]
+    cluster = Cluster(brokers, [topic("t", [[0, 1], [1, 0]] * 3)])
+    assert not cluster.plan(BALANCE).moves
+    moves = cluster.plan(Goal(drained=frozenset({0}))).moves
+    assert {frozenset(move.target) for move in moves} == {frozenset({1, 2})}

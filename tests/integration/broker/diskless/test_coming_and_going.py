@@ -13,9 +13,8 @@ from aquifer_broker.app import drain_clients
 from aquifer_broker.cluster.predecessor import end_predecessors
 from aquifer_broker.cluster.topic_kind import Sequencer
 from aquifer_broker.diskless import store, withdrawal, writer
-from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_core.cluster_metadata.topology import Endpoint
+from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT, Endpoint
 from aquifer_core.errors import UnavailableError
 from fixtures.broker.cluster_steps import (
     HOME_FEATURES,

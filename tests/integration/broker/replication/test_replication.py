@@ -7,9 +7,9 @@ import pytest
 from aquifer_broker.config.keys.replication_keys import RACK_AWARE_SELECTOR
 from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
 from aquifer_broker.log.errors import TooManyOpenFilesError
-from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.peers.messages import REQUEST_HEADER, RequestKind
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT
 from confluent_kafka import Producer
 from fixtures.broker.logs import client_batch
 from fixtures.broker.node import bootstrap

@@ -4,12 +4,12 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final, NamedTuple
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer_core.cluster_metadata.topology import BrokerInfo
+from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT, BrokerInfo
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.client.readiness import dependency_trouble
@@ -29,6 +29,8 @@ from aquifer_admin.services.storage import Storage
 
 # A broker's overall status is NOT_SERVING while it catches up, although it is not down.
 _LOG_SERVICE = "aquifer.broker.v1.BrokerLogService"
+_LISTENER_S: Final = 2.0
+"""A listener for another network may never answer, and must not delay every report for long."""
 _WITHOUT: Final[Mapping[str, str]] = {
     Role.METADATA: "leaders do not change, groups do not commit and coordinated topics take no records",
     Role.STORAGE: "nothing is tiered or read from the bucket, and diskless topics take no records",
@@ -131,7 +133,11 @@ class ServiceState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerState:
-    """A broker, and whether it can be reached from here."""
+    """A broker, and whether it can be reached from here.
+
+    Attributes:
+        listener_errors: For each listener of clients, why it takes no connection from here, or None.
+    """
 
     broker_id: int
     alive: bool
@@ -142,6 +148,7 @@ class BrokerState:
     log_service_address: str | None
     log_service_state: State | None
     error: str | None
+    listener_errors: Mapping[str, str | None] = field(default_factory=dict)
 
 
 async def probe(peer: Peer, service: str = "", deadline_s: float | None = None) -> Probe:
@@ -221,7 +228,10 @@ async def _sample_store(session: Session, storage: Storage) -> str | None:
 
 async def broker_row(session: Session, broker: BrokerInfo) -> BrokerState:
     """Connects to a broker's listeners and checks its log service. One without a lease is down anyway, and gets a second."""
-    address, error = await kafka_address(broker, session.options.timeout_s if broker.alive else 1.0)
+    timeout_s = session.options.timeout_s if broker.alive else 1.0
+    (address, error), errors = await asyncio.gather(
+        kafka_address(broker, timeout_s), listener_errors(broker, min(timeout_s, _LISTENER_S))
+    )
     state, log_error = None, None
     if broker.broker_log_address:
         state, log_error = await probe(session.broker(broker.broker_log_address), _LOG_SERVICE)
@@ -235,6 +245,7 @@ async def broker_row(session: Session, broker: BrokerInfo) -> BrokerState:
         log_service_address=broker.broker_log_address or None,
         log_service_state=state,
         error=error or log_error,
+        listener_errors=errors,
     )
 
 
@@ -250,6 +261,15 @@ async def kafka_address(broker: BrokerInfo, timeout_s: float) -> tuple[str | Non
             return address, None
         failures.append((address, error))
     return failures[0] if failures else (None, None)
+
+
+async def listener_errors(broker: BrokerInfo, timeout_s: float) -> dict[str, str | None]:
+    """Tries each listener that clients may use, if the broker runs."""
+    endpoints = [
+        each for each in broker.endpoints if broker.alive and each.listener != INTER_BROKER_ENDPOINT
+    ]
+    errors = await asyncio.gather(*(connect_error(at.host, at.port, timeout_s) for at in endpoints))
+    return {endpoint.listener: error for endpoint, error in zip(endpoints, errors, strict=True)}
 
 
 async def connect_error(host: str, port: int, timeout_s: float) -> str | None:

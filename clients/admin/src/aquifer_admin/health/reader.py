@@ -20,7 +20,7 @@ from aquifer_admin.cluster.lookup import (
     reached_by_id,
 )
 from aquifer_admin.cluster.managed import Listing, read_briefly
-from aquifer_admin.health import processes, replicas
+from aquifer_admin.health import listeners, processes, replicas
 from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
 from aquifer_admin.health.audit import Audit, audit_hidden, joined, read_audit
 from aquifer_admin.health.clients import producer_findings, read_findings, sign_in_findings
@@ -278,6 +278,8 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
         processes.broker_findings(brokers),
         processes.unaudited_findings(brokers),
         replicas.withdrawal_findings(snapshot),
+        listeners.difference_findings(snapshot.brokers, snapshot.topics),
+        listeners.address_findings(snapshot.brokers, brokers),
         clocks,
         tiering,
         health.journal.findings,

@@ -157,7 +157,7 @@ def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
 def withdrawal_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Yields a finding for each running broker that has left its diskless partitions to others."""
     for broker in snapshot.brokers:
-        if broker.alive and broker.is_withdrawn:
+        if broker.alive and broker.is_withdrawn and not broker.differences:
             name = f"broker {broker.broker_id}"
             yield FindingCode.BROKER_WITHDRAWN.found(
                 name,

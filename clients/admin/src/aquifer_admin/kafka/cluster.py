@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from aquifer_client.kafka.brokers import CLIENT_ID, Address, UnreachableError, address_text
+from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -46,7 +47,6 @@ LATEST: Final = -1
 EARLIEST: Final = -2
 EARLIEST_LOCAL: Final = -4
 
-_INTER_BROKER: Final = "AQUIFER_INTER_BROKER"
 TOPIC_RESOURCE: Final = 2
 BROKER_RESOURCE: Final = 4
 _TRIED_AT_ONCE: Final = 3
@@ -448,12 +448,13 @@ async def _snapshot(session: Session) -> Snapshot:
 
 
 def _listeners(snapshot: Snapshot) -> dict[str, list[Address]]:
-    """The addresses of live brokers by listener. The one that brokers use among themselves comes last."""
+    """The addresses of live brokers by listener. The one that brokers use among themselves comes last, as do brokers that differ."""
     found: dict[str, list[Address]] = {}
     internal = set()
-    for broker in (broker for broker in snapshot.brokers if broker.alive):
+    live = (broker for broker in snapshot.brokers if broker.alive)
+    for broker in sorted(live, key=lambda broker: bool(broker.differences)):
         endpoints = {end.listener: (end.host, end.port) for end in broker.endpoints}
-        inter_broker = endpoints.pop(_INTER_BROKER, None)
+        inter_broker = endpoints.pop(INTER_BROKER_ENDPOINT, None)
         for listener, address in endpoints.items():
             found.setdefault(listener, []).append(address)
             if address == inter_broker:

@@ -84,8 +84,8 @@ class Plan:
 def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal: Goal) -> Plan:
     """Plans the moves that reach a goal. Coordinated topics have no replicas and are left out.
 
-    Only running brokers with a disk get replicas. A partition that is moving, or has a replica on a
-    stopped broker or a failed disk, changes only if it must.
+    Only running brokers with a disk get replicas, and those that are held back only if the others are too few.
+    A partition that is moving, or has a replica on a stopped broker or a failed disk, changes only if it must.
 
     Raises:
         InvalidRequestError: there are too few brokers, or the replication factor is not allowed.
@@ -93,6 +93,17 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
     usable = [
         broker for broker in brokers if _can_host(broker) and broker.broker_id not in goal.drained
     ]
+    topics = list(topics)
+    if any(broker.is_held_back for broker in usable):
+        factors = (
+            info.replication_factor
+            for topic in topics
+            if not is_coordinated(topic.configs)
+            for info in topic.partitions
+        )
+        fit = [broker for broker in usable if not broker.is_held_back]
+        if len(fit) >= max(goal.replication_factor or 1, *factors, 1):
+            usable = fit
     usable_ids = {broker.broker_id for broker in usable}
     aligned: list[Draft] = []
     classic: list[Draft] = []

@@ -94,6 +94,7 @@ async def start_components(
     peer_requests.register(RequestKind.DESCRIBE_INTENT, departure.describe_intent)
     peer_requests.register(RequestKind.INTERRUPT_FETCH, replication.interrupt_fetch)
     peer_requests.register(RequestKind.FIND_LOCAL_START, replication.find_local_start)
+    peer_requests.register(RequestKind.COMPARE_USERS, security.comparison.answer)
     peer_requests.register(RequestKind.WRITE_MARKERS, transactions.markers.receive)
     peer_requests.register(RequestKind.VERIFY_TRANSACTION, transactions.coordinators.receive)
     await enter(peers)

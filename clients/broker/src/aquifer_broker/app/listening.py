@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
+from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT, BrokerInfo, Endpoint
 from aquifer_core.config.definitions import refusal
 from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -17,7 +17,6 @@ from aquifer_broker.app.address_overrides import AddressOverrides
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.own_name import own_name_check
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.channel import Dispatch
 from aquifer_broker.protocol.listener.admission import Admission
 from aquifer_broker.protocol.listener.server import KafkaServer

@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.identity import USED_STORE_KEY
 from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
+from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
 from aquifer_core.ids import KafkaUuid
@@ -35,6 +36,7 @@ from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.exclusion import Exclusion
 from aquifer_broker.app.listening import advertised_endpoints, inter_broker_listener, listen
 from aquifer_broker.app.new_address import wait_for_dns_caches
+from aquifer_broker.app.probation.review import Probation
 from aquifer_broker.cluster.id_claim import BrokerIdClaim, acquire_id
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
@@ -57,7 +59,6 @@ from aquifer_broker.log.dirs.scratch import scratch_dirs
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.dispatch import PeerDispatcher
-from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.peers.reachability import watch_brokers
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
@@ -208,7 +209,8 @@ class BrokerNode:
         aliases = await wait_for_dns_caches(
             self.config, self.view, partial(known_replicas, channel)
         )
-        await self._listen(starting, services, components.peer_requests, dynamic)
+        probation = Probation(self.config.node_id, self.view, self._security, services.peers.peer)
+        await self._listen(starting, services, components.peer_requests, dynamic, probation)
         starting.callback(self._start_ended.set)
         # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
@@ -231,11 +233,7 @@ class BrokerNode:
             has_homes=partial(has_coordinated_topics, self.view),
         )
         starting.push_async_callback(self._await_handover)
-        lease = await enter(
-            BrokerLease(
-                metadata, broker, on_registered=self._registered, on_superseded=self._superseded
-            )
-        )
+        lease = await self._register(starting, broker, probation)
         if components.tiering is not None:
             # Before the end of the lease, which ends this broker's leadership.
             starting.push_async_callback(components.tiering.flush_log_starts)
@@ -244,7 +242,7 @@ class BrokerNode:
             await parts.start_elections(starting, base)
         await enter(services.producer_ids.loop)
         await self._start_fitness_checks(starting, components, lease)
-        await self._await_registration(starting, lease, components)
+        await self._await_registration(starting, lease, components, probation)
         if components.metadata_topic is not None:
             await enter(components.metadata_topic.loop)
         starting.push_async_callback(components.departure.wait, self.skip_grace)
@@ -279,6 +277,24 @@ class BrokerNode:
         starting.push_async_callback(on_disk, scratch.close)
         dirs = await on_disk(scratch.enter_context, scratch_dirs(self.config.log_dirs))
         self.config = self.config.started_as(await acquire_id(metadata.allocate_broker_id), dirs)
+
+    async def _register(
+        self, starting: AsyncExitStack, broker: topology.BrokerInfo, probation: Probation
+    ) -> BrokerLease:
+        lease = BrokerLease(
+            self.services.metadata,
+            broker,
+            on_registered=self._registered,
+            on_superseded=self._superseded,
+        )
+        bound = [
+            topology.Endpoint(listener=each.name, host=each.host, port=self.port(each.name))
+            for each in self.config.listeners
+        ]
+        await probation.begin(broker, bound, lease)
+        await starting.enter_async_context(lease)
+        await starting.enter_async_context(probation.loop)
+        return lease
 
     async def _start_fitness_checks(
         self, starting: AsyncExitStack, components: Components, lease: BrokerLease
@@ -374,7 +390,11 @@ class BrokerNode:
         self.stopping.set()
 
     async def _await_registration(
-        self, starting: AsyncExitStack, lease: BrokerLease, components: Components
+        self,
+        starting: AsyncExitStack,
+        lease: BrokerLease,
+        components: Components,
+        probation: Probation,
     ) -> None:
         """Wait until this broker is in its own view, so that Metadata responses include it."""
 
@@ -391,6 +411,7 @@ class BrokerNode:
             await components.read_replica.follow_topics(starting)
         await components.services.partitions.wait_settled(_REGISTRATION_WAIT_S)
         self._serve()
+        await probation.until_judged()
 
     def _serve(self) -> None:
         self._is_serving = True
@@ -402,6 +423,7 @@ class BrokerNode:
         services: BrokerServices,
         peer_requests: PeerDispatcher,
         dynamic: DynamicConfig,
+        probation: Probation,
     ) -> None:
         await starting.enter_async_context(reporting_suppressed("Kafka listeners"))
         creation = await starting.enter_async_context(TopicCreation(services))
@@ -412,6 +434,8 @@ class BrokerNode:
         async def dispatch_when_serving(
             frame: memoryview, client: Client
         ) -> Reply | Deferred[Reply] | None:
+            if probation.takes(frame, client):
+                return None
             await self._start_ended.wait()
             if not self._is_serving:
                 raise UnavailableError("this broker has failed to start")

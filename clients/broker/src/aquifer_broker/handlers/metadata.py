@@ -7,6 +7,7 @@ from typing import Any, Final
 from aquifer_core.bounds.requests import AUTO_CREATED_TOPICS
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS, KRAFT_LOG
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.zones import serving
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
@@ -71,6 +72,7 @@ class MetadataHandler:
         self._services = services
         self._creation = creation
         self._cache = MetadataCache(services.view)
+        self._unlisted: tuple[int, set[int]] = (-1, set())
 
     async def __call__(self, call: Call) -> Answer:
         """Describes brokers and topics; unknown topics are created when both sides allow it."""
@@ -79,7 +81,7 @@ class MetadataHandler:
             before = view.brokers
             shown: _Shown = []
             topics = await self._topics(call, shown)
-            brokers = self._brokers(call.client.listener)
+            brokers = self._brokers(call.client.listener, shown)
             # The view can change at each pause, and KafkaJS waits five minutes for a leader that is not listed.
             if view.brokers is before or _lists_leaders(brokers, shown):
                 break
@@ -91,17 +93,37 @@ class MetadataHandler:
             "error_code": ErrorCode.none,
         }
 
-    def _brokers(self, listener: str) -> list[dict[str, Any]]:
+    def _brokers(self, listener: str, shown: _Shown) -> list[dict[str, Any]]:
         """The live brokers or, if every lease has expired, this one.
 
         librdkafka forgets the brokers that a response omits, and does not reconnect if none is left.
         """
         view = self._services.view
-        entries = [broker_entry(broker, listener) for broker in view.live_brokers()]
+        if unlisted := self._idle_held_back():
+            unlisted = unlisted.difference(*shown)
+        entries = [
+            broker_entry(broker, listener)
+            for broker in view.live_brokers()
+            if broker.broker_id not in unlisted
+        ]
         own = view.brokers.get(self._services.config.node_id)
         if not any(entries) and own is not None:
             entries = [broker_entry(own, listener)]
         return [entry for entry in entries if entry is not None]
+
+    def _idle_held_back(self) -> set[int]:
+        """The other brokers that are held back and lead nothing. Clients send some requests to any listed broker, and give up if it refuses their login."""
+        view = self._services.view
+        if self._unlisted[0] != view.version:
+            others = view.live_brokers(but=self._services.config.node_id)
+            working = serving(view.brokers.values(), coordinated=False)
+            idle = [broker for broker in others if broker.is_held_back and broker not in working]
+            ids = {broker.broker_id for broker in idle}
+            if not all(broker.is_stateless for broker in idle):
+                for topic in view.topics.values():
+                    ids.difference_update(info.leader for info in topic.partitions)
+            self._unlisted = view.version, ids
+        return self._unlisted[1]
 
     async def _topics(self, call: Call, shown: _Shown) -> list[dict[str, Any]]:
         requested, allows = call.body.topics, call.allows_topic or (lambda _: True)

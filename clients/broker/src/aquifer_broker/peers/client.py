@@ -28,6 +28,10 @@ _MAX_IN_FLIGHT: Final = 64
 SendRequest = Callable[[ApiKey, int, Mapping[str, Any]], Awaitable[Any]]
 
 
+class LoginRefusedError(ConnectionError):
+    """Two brokers disagree on the login between them."""
+
+
 class Peer(Protocol):
     """One connection to a broker, opened on demand. Concurrent requests are pipelined in the order of the calls.
 

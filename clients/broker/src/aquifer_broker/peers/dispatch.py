@@ -43,7 +43,9 @@ class PeerDispatcher:
         """
         kind, version, correlation_id, id_bytes, trace_bytes = REQUEST_HEADER.unpack_from(frame)
         rest = frame[REQUEST_HEADER.size :]
-        sender = self._identity.sender(client, str(rest[:id_bytes], "ascii", "replace"))
+        sender = await self._identity.awaited_sender(
+            client, str(rest[:id_bytes], "ascii", "replace")
+        )
         if sender is None:
             audit(
                 principal=client.principal or "",

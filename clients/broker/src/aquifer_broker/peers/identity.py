@@ -13,8 +13,7 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.protocol.client import Client
 
-INTER_BROKER_ENDPOINT: Final = "AQUIFER_INTER_BROKER"
-"""The name under which every broker registers its inter-broker listener."""
+_NEWS_S: Final = 2.0
 
 
 class PeerIdentity:
@@ -37,12 +36,25 @@ class PeerIdentity:
 
     def sender(self, client: Client, client_id: str | None) -> int | None:
         """The id of the broker that sent a request; None if no registered broker did."""
-        if client.listener not in self._listeners or not client_id or client_id[:7] != "broker-":
-            return None
-        given = client_id.encode()
+        broker_id = self._registered(client_id) if self._may_be_broker(client, client_id) else None
+        return broker_id if broker_id is not None and self._is_authorized(client) else None
+
+    async def awaited_sender(self, client: Client, client_id: str) -> int | None:
+        """Does the same after a short wait for the view, because a new broker's first request can overtake its registration."""
+        if (sender := self.sender(client, client_id)) is not None:
+            return sender
+        if self._may_be_broker(client, client_id) and self._is_authorized(client):
+            await self._view.wait_until(lambda: self._registered(client_id) is not None, _NEWS_S)
+        return self.sender(client, client_id)
+
+    def _may_be_broker(self, client: Client, client_id: str | None) -> bool:
+        return client.listener in self._listeners and (client_id or "").startswith("broker-")
+
+    def _registered(self, client_id: str | None) -> int | None:
+        given = (client_id or "").encode()
         for broker in self._view.brokers.values():
             if broker.incarnation and hmac.compare_digest(given, _client_id(broker).encode()):
-                return broker.broker_id if self._is_authorized(client) else None
+                return broker.broker_id
         return None
 
 

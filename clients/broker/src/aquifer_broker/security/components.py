@@ -20,6 +20,7 @@ from aquifer_broker.protocol.client import ANONYMOUS, Client
 from aquifer_broker.protocol.listener.tls import ListenerTls
 from aquifer_broker.security.authentication import Authenticator
 from aquifer_broker.security.cache import AccessCache
+from aquifer_broker.security.user_comparison import UserComparison
 from aquifer_broker.security.users import StaticUsers
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ class Security:
             for listener in listeners
             if listener.jaas
         }
+        self.comparison = UserComparison(self.users)
         self.cache = AccessCache(
             config.lasting_dirs, allow_by_default=config.allow_everyone_if_no_acl
         )

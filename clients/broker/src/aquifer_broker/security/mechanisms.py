@@ -9,6 +9,7 @@ from aquifer_core.bounds.connections import SCRAM_LOGIN_NAME, SCRAM_MESSAGE
 from aquifer_core.cluster_metadata.access import ScramCredential
 from scramp import ScramClient, ScramException, ScramMechanism  # type: ignore[import-untyped]
 
+from aquifer_broker.peers.client import LoginRefusedError
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.security.users import StaticUsers
@@ -81,9 +82,9 @@ async def log_in(
     """Authenticates a connection to another broker; returns the session's lifetime in ms, or 0.
 
     Raises:
-        ConnectionError: Either side rejected the other.
+        LoginRefusedError: Either side rejected the other.
     """
-    failure = ConnectionError(
+    failure = LoginRefusedError(
         f"{mechanism} authentication as {name!r} failed; give all brokers the same mechanisms and users"
     )
 

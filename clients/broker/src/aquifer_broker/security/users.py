@@ -5,6 +5,7 @@ import hashlib
 import hmac
 import re
 import secrets
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -77,11 +78,13 @@ class StaticUsers:
 
     Attributes:
         login: The name and password with which this broker logs in to others.
+        client_passwords: By name, without a login that only this broker's JAAS line has.
     """
 
     def __init__(self, listener: ListenerSecurity, login_mechanism: str | None) -> None:
         """`login_mechanism` is set for the inter-broker listener. Raises `InvalidConfigurationError`."""
         self.login = ("", "")
+        self.client_passwords: Mapping[str, str] = {}
         self._listener = listener
         self._login_mechanism = login_mechanism
         self._secret = secrets.token_bytes()
@@ -124,6 +127,7 @@ class StaticUsers:
         for option, password in jaas.get("PLAIN", {}).items():
             if option.startswith("user_"):
                 passwords.setdefault((option.removeprefix("user_"), "PLAIN"), password)
+        of_clients = {name: password for (name, _), password in passwords.items()}
         login = self.login
         if mechanism := self._login_mechanism:
             name = jaas[mechanism].get("username") or self._listener.inter_broker_user or ""
@@ -140,6 +144,7 @@ class StaticUsers:
                     f"inter-broker user {name!r} has two passwords; make them equal"
                 )
             login = (name, password)
+        self.client_passwords = of_clients
         if passwords == self._passwords:
             return False
         self._verifiers = {

@@ -30,11 +30,15 @@ CONVERSION_FEATURE: Final = "topic-conversion"
 STATELESS_FEATURE: Final = "stateless"
 """The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
 WITHDRAWN_FEATURE: Final = "withdrawn"
-"""The broker lacks a dependency that another broker has. This feature comes and goes within a registration."""
+"""The broker lacks a dependency or an offer that other brokers have. This feature comes and goes within a registration."""
 MISSED_COORDINATOR: Final = "misses="
 """Followed by an address, this feature is the broker's vote that a running coordinator cannot be reached. It comes and goes too."""
 MISSED_BROKER: Final = "misses-broker="
 """Followed by an id, this feature says that the broker cannot connect to that one."""
+DIFFERS: Final = "differs="
+"""Followed by a clause, this feature says why the clients of the established brokers may be unable to use this one."""
+INTER_BROKER_ENDPOINT: Final = "AQUIFER_INTER_BROKER"
+"""The name under which every broker registers its inter-broker listener."""
 UNKNOWN_DIRECTORY: Final = str(KafkaUuid.ZERO)
 """In `PartitionInfo.directories`, it says that the replica had a log, but not where."""
 HELD_UNTIL: Final = "heldUntil"
@@ -85,6 +89,16 @@ class BrokerInfo:
     def is_withdrawn(self) -> bool:
         """Whether the broker asks that other brokers serve its clients."""
         return WITHDRAWN_FEATURE in self.features
+
+    @property
+    def differences(self) -> list[str]:
+        """What it lacks of the established brokers' listeners, addresses and logins."""
+        return self.feature_values(DIFFERS)
+
+    @property
+    def is_held_back(self) -> bool:
+        """Whether it has withdrawn because clients may be unable to use it."""
+        return self.is_withdrawn and bool(self.differences)
 
     @property
     def address(self) -> str:

@@ -33,6 +33,7 @@ class FindingCode(StrEnum):
     STORE_REFUSED = "store_refused", "error", "A storage service refuses its store or this database."
     BROKER_DOWN = "broker_down", "error", "A broker has no lease, does not respond, or has stopped reporting. A vanished stateless one is a warning."
     BROKER_WITHDRAWN = "broker_withdrawn", "warning", "A broker cannot use a service, another broker or any log directory, and others do its work."
+    BROKER_DIFFERS = "broker_differs", "warning", "A broker lacks a listener, address, certificate or login that the others have. An error if it is held back, and yet must lead."
     NO_BROKER = "no_broker", "warning", "The cluster has had broker nodes, and none is registered."
     CHECK_FAILED = "check_failed", "error", "Something could not be checked."
     CHECK_SKIPPED = "check_skipped", "warning", "A check needs `--bootstrap`, or a process does not offer it."

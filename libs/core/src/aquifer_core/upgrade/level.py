@@ -40,6 +40,11 @@ class ClusterLevel(IntEnum):
         return self >= ClusterLevel.RELEASE_0_8
 
     @property
+    def states_offers(self) -> bool:
+        """Whether a broker states what it offers clients, and compares that with other brokers' offers."""
+        return self >= ClusterLevel.RELEASE_0_8
+
+    @property
     def awaits_bucket(self) -> bool:
         """Whether storage services write the manifests that requests wait for, and coordinators mirror the rounds that the database does not protect."""
         return self >= ClusterLevel.RELEASE_0_8

@@ -79,6 +79,18 @@ class ListenerTls:
         _, _, rest = (self._stores.certificates or b"").partition(b"CERTIFICATE-----")
         return base64.b64decode(rest.partition(b"-----")[0])
 
+    @property
+    def stores(self) -> KeyStores:
+        """The files in use. A reload replaces the object."""
+        return self._stores
+
+    def unverifying_context(self) -> ssl.SSLContext:
+        """Creates the context with which this broker dials itself. It sends no secret, so it accepts any server."""
+        context = self._stores.trust.new_context()
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        self._stores.identity.load_into(context)
+        return context
+
     def client_context(self) -> ssl.SSLContext:
         """The context for a new connection to another broker: the same certificate, and the truststore or else the system's CAs."""
         return self._client_context

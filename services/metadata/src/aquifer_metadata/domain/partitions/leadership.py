@@ -38,14 +38,16 @@ from aquifer_core.errors import (
 from aquifer_core.upgrade.level import ClusterLevel
 
 
-def created(number: int, replicas: tuple[int, ...], live: Collection[int]) -> PartitionInfo:
-    """A new, empty partition: its live replicas are in sync, or all if none is alive."""
+def created(
+    number: int, replicas: tuple[int, ...], live: Collection[int], withdrawn: Collection[int] = ()
+) -> PartitionInfo:
+    """A new, empty partition: its live replicas are in sync, or all if none is alive. A withdrawn one leads only if it must."""
     isr = _among(replicas, live)
     return PartitionInfo(
         partition=number,
         replicas=replicas,
         isr=isr or replicas,
-        leader=isr[0] if isr else NO_LEADER,
+        leader=(_without(isr, withdrawn) or isr or (NO_LEADER,))[0],
     )
 
 

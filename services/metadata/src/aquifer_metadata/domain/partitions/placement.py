@@ -73,14 +73,16 @@ def spread(
         start: where in the ring of brokers to begin, so that topics do not all begin with the same broker.
         fixed_followers: gives all partitions of a leader the same followers. A broker then hosts the
             partitions of few leaders, so its WAL files need few commit requests.
-        drained: brokers that are being retired. They get replicas only if the others are too few.
+        drained: brokers that are being retired. They get replicas only if the others are too few, as do those that are held back.
 
     Raises:
         InvalidRequestError: fewer brokers than replicas (INVALID_REPLICATION_FACTOR).
     """
     able = [broker for broker in brokers if not broker.is_stateless]
     staying = [broker for broker in able if broker.broker_id not in drained]
-    ring = rack_alternated(staying if 0 < replication_factor <= len(staying) else able)
+    usable = [broker for broker in staying if not broker.is_held_back]
+    enough = (choice for choice in (usable, staying) if 0 < replication_factor <= len(choice))
+    ring = rack_alternated(next(enough, able))
     if not 0 < replication_factor <= len(ring):
         problem = (
             f"replication factor {replication_factor} is not possible with {len(ring)} live brokers"

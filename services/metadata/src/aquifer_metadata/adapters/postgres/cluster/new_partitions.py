@@ -205,8 +205,10 @@ class PartitionFactory:
         if self._present is not None:
             self._present += len(replicas)
         live = {broker.broker_id for broker in brokers if broker.alive}
+        withdrawn = {broker.broker_id for broker in brokers if broker.is_withdrawn}
         return tuple(
-            leadership.created(number, replicas[number], live) for number in sorted(replicas)
+            leadership.created(number, replicas[number], live, withdrawn)
+            for number in sorted(replicas)
         )
 
     async def _spread(

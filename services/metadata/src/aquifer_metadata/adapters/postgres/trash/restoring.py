@@ -151,11 +151,15 @@ async def partitions_of(
         return hidden.partitions
     topic_id, count = from_uuid(kept.topic_id), len(kept.saved)
     new = NewTopic(name=kept.name, topic_id=topic_id, configs=kept.configs, num_partitions=count)
-    live = {broker.broker_id for broker in await factory.brokers(connection) if broker.alive}
+    brokers = await factory.brokers(connection)
+    live = {broker.broker_id for broker in brokers if broker.alive}
+    withdrawn = {broker.broker_id for broker in brokers if broker.is_withdrawn}
     replicas = kept.replicas_among(await known_brokers(connection))
     has_replicas = not is_coordinated(kept.configs)
     if has_replicas and (spare := next(filter(None, replicas), None)):
-        made = tuple(leadership.created(n, own or spare, live) for n, own in enumerate(replicas))
+        made = tuple(
+            leadership.created(n, own or spare, live, withdrawn) for n, own in enumerate(replicas)
+        )
     else:
         made = await factory.of_new(connection, new)
     if is_true(kept.configs, REMOTE_STORAGE_ENABLE):

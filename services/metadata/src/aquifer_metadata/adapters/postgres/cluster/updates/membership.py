@@ -6,9 +6,16 @@ Moving them for each of 30 brokers that start together would rewrite every parti
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import reduce
 from typing import Any, Final
 
-from aquifer_core.cluster_metadata.topology import MISSED_BROKER, MISSED_COORDINATOR, BrokerInfo
+from aquifer_core.cluster_metadata.offers import ESTABLISHED_FEATURE, OFFERS
+from aquifer_core.cluster_metadata.topology import (
+    DIFFERS,
+    MISSED_BROKER,
+    MISSED_COORDINATOR,
+    BrokerInfo,
+)
 from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.errors import UnavailableError
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -21,6 +28,7 @@ from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_h
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 
+_MERE_NEWS: Final = (MISSED_COORDINATOR, MISSED_BROKER, OFFERS, DIFFERS, ESTABLISHED_FEATURE)
 _MAX_GROUP: Final = 64
 
 
@@ -102,12 +110,9 @@ class MembershipChanges:
 
 
 def may_move_partitions(before: Sequence[BrokerInfo], after: Sequence[BrokerInfo]) -> bool:
-    """Whether brokers have changed in more than whom they miss, which must not wait for a pass over all partitions."""
+    """Whether brokers have changed in more than whom they miss and what they offer, which must not wait for a pass over all partitions."""
     old, new = (
-        [
-            broker.with_feature_values(MISSED_COORDINATOR).with_feature_values(MISSED_BROKER)
-            for broker in brokers
-        ]
+        [reduce(BrokerInfo.with_feature_values, _MERE_NEWS, broker) for broker in brokers]
         for brokers in (before, after)
     )
     return old != new

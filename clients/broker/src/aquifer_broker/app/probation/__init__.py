@@ -1,0 +1,1 @@
+"""Gives a new broker work only once the cluster's clients can use it."""

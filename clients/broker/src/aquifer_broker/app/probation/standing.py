@@ -1,0 +1,62 @@
+"""The rule that decides whether a broker takes work, given how it differs from the established brokers."""
+
+from collections.abc import Collection, Sequence
+from math import inf
+from typing import Final
+
+from aquifer_core.cluster_metadata.offers import is_established
+from aquifer_core.cluster_metadata.topology import BrokerInfo
+
+_ABSENCE_S: Final = 60.0
+"""How long the established brokers may be away, as for a restart, before one that differed from them takes their place."""
+
+
+class Standing:
+    """One broker's standing in its cluster.
+
+    A broker that differs is held back, so that a slip in its file harms no client. Three exceptions keep the cluster going:
+
+    - Only brokers that clients have used set the standard. Where there are none, every broker serves.
+    - It serves while the differing brokers outnumber the established ones, and those have become fewer. That is the second half of
+      a rolling restart. Merely adding brokers, however many, does not do it.
+    - Once established, it is never judged again, so a change of files moves nothing.
+
+    Attributes:
+        is_held_back: It must stay withdrawn.
+        differences: Why clients of the established brokers may be unable to use it.
+    """
+
+    def __init__(self) -> None:
+        self.is_established = False
+        self.is_held_back = True
+        self.differences: Sequence[str] = ()
+        self.has_had_client = False
+        self._most_established = 0.0
+        self._differed_s = -inf
+
+    def serve_unjudged(self) -> None:
+        """Lets the broker work until its differences are known. Established brokers that do not answer may be dead."""
+        self.differences, self.is_held_back = (), False
+
+    def judge(
+        self, others: Collection[BrokerInfo], differences: Sequence[str] | None, now_s: float
+    ) -> None:
+        """Takes the other live brokers, and the differences from the established ones. None means that those are not known yet."""
+        established = sum(map(is_established, others))
+        self._most_established = max(self._most_established, established)
+        if self.is_established or (established and differences is None):
+            return
+        if not established:
+            if self.differences:
+                self._differed_s, self.has_had_client = now_s, False
+            if not self._most_established:
+                # Brokers that start together have no seniority, so the majority counts.
+                self._most_established = inf
+            self.differences, self.is_held_back = (), False
+            self.is_established = self.has_had_client and now_s >= self._differed_s + _ABSENCE_S
+            return
+        self.differences = differences or ()
+        self.is_established = not differences
+        differing = 1 + sum(bool(other.differences) for other in others)
+        is_taking_over = established < min(differing, self._most_established)
+        self.is_held_back = not (self.is_established or is_taking_over)

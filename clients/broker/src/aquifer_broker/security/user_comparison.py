@@ -1,0 +1,92 @@
+"""Lets two brokers find out whose users differ, without showing a password or anything from which one can be guessed offline.
+
+Each side maps a user's password to a point of Curve25519, and multiplies that by a secret number of its own that it uses once.
+Each then multiplies the other's points too. The results are equal exactly if the passwords are. Whoever reads the messages learns
+only the names, and a broker can test only the guesses that it sends in a request.
+"""
+
+import asyncio
+import hashlib
+import json
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from aquifer_broker.peers.client import Peer
+from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.security.users import StaticUsers
+
+_PRIME: Final = 2**255 - 19
+_CURVE_A: Final = 486_662
+
+_Passwords = Mapping[str, str]
+"""By listener and user name, which a space separates."""
+
+
+class UserComparison:
+    """Both sides of `RequestKind.COMPARE_USERS`. `users` is by listener."""
+
+    def __init__(self, users: Mapping[str, StaticUsers]) -> None:
+        self._users = users
+
+    async def lacking(self, peer: Peer) -> set[tuple[str, str]]:
+        """Returns the listeners and names of the other broker's users who cannot sign in here with the same password.
+
+        Raises:
+            UnavailableError: The other broker has not answered.
+        """
+        multiply, passwords = _new_multiplier(), self._passwords()
+        request = await asyncio.to_thread(_request, passwords, multiply)
+        response = bytes(await peer.call(RequestKind.COMPARE_USERS, request))
+        return await asyncio.to_thread(_unequal, response, multiply)
+
+    async def answer(self, _sender: int, payload: memoryview) -> bytes:
+        """Handles the request."""
+        return await asyncio.to_thread(_response, bytes(payload), self._passwords())
+
+    def _passwords(self) -> _Passwords:
+        return {
+            f"{listener} {name}": password
+            for listener, users in self._users.items()
+            for name, password in users.client_passwords.items()
+        }
+
+
+def _request(passwords: _Passwords, multiply: Callable[[str], str]) -> bytes:
+    points = {user: multiply(_point(user, password)) for user, password in passwords.items()}
+    return json.dumps(points).encode()
+
+
+def _response(request: bytes, passwords: _Passwords) -> bytes:
+    asked, multiply = json.loads(request), _new_multiplier()
+    pairs = {
+        user: [multiply(_point(user, password)), multiply(asked[user])] if user in asked else None
+        for user, password in passwords.items()
+    }
+    return json.dumps(pairs).encode()
+
+
+def _unequal(response: bytes, multiply: Callable[[str], str]) -> set[tuple[str, str]]:
+    return {
+        user.partition(" ")[::2]
+        for user, pair in json.loads(response).items()
+        if pair is None or multiply(pair[0]) != pair[1]
+    }
+
+
+def _new_multiplier() -> Callable[[str], str]:
+    """Returns a function that multiplies a point, in hex, by a new secret number."""
+    from cryptography.hazmat.primitives.asymmetric import x25519  # noqa: PLC0415
+
+    secret = x25519.X25519PrivateKey.generate()
+    load = x25519.X25519PublicKey.from_public_bytes
+    return lambda point: secret.exchange(load(bytes.fromhex(point))).hex()
+
+
+def _point(user: str, password: str) -> str:
+    """Maps a login to the curve by Elligator 2. A plain hash would land on the curve's twist half of the time, which shows."""
+    digest = hashlib.sha512(json.dumps(["aquifer users", user, password]).encode()).digest()
+    field = int.from_bytes(digest) % _PRIME
+    first = -_CURVE_A * pow(1 + 2 * field * field, -1, _PRIME) % _PRIME
+    square = first * (first * (first + _CURVE_A) + 1) % _PRIME
+    is_on_curve = pow(square, (_PRIME - 1) // 2, _PRIME) <= 1
+    return (first if is_on_curve else (-first - _CURVE_A) % _PRIME).to_bytes(32, "little").hex()
