@@ -2,8 +2,8 @@
 
 import pytest
 from aquifer_broker.app.probation.standing import Standing
-from aquifer_core.cluster_metadata.offers import ESTABLISHED_FEATURE
 from aquifer_core.cluster_metadata.topology import DIFFERS, BrokerInfo
+from aquifer_core.health.offers import ESTABLISHED_FEATURE
 
 
 class Cluster:

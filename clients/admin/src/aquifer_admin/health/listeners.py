@@ -5,10 +5,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.cluster_metadata.offers import Kind, lacks, offers_of
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
 from aquifer_core.cluster_metadata.zones import serving
 from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_core.health.offers import Kind, lacks, offers_of
 from aquifer_core.upgrade.level import ClusterLevel
 
 from aquifer_admin.health.processes import BrokerState

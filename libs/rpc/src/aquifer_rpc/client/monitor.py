@@ -181,9 +181,9 @@ class Monitor:
         finally:
             if finding is not None:
                 finding.cancel()
-            # gRPC's servers answer some cancellations with a ping.
-            for repeat in () if asked.done() else repeats:
-                repeat.cancel()
+            if not asked.done():  # gRPC's servers answer some cancellations with a ping.
+                for repeat in repeats:
+                    repeat.cancel()
 
     async def _try_new_connection(
         self, endpoint: Endpoint, asked: asyncio.Task[Probed], patience_s: float

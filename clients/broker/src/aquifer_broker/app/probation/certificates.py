@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from aquifer_core.cluster_metadata.offers import Kind, Offer
+from aquifer_core.health.offers import Kind, Offer
 from aquifer_rpc.tls.contexts import new_context
 
 from aquifer_broker.protocol.listener.tls import ListenerTls

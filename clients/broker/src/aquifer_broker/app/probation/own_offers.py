@@ -4,8 +4,8 @@ from collections.abc import Collection
 from itertools import accumulate
 from typing import Final
 
-from aquifer_core.cluster_metadata.offers import Kind, Offer
 from aquifer_core.cluster_metadata.topology import Endpoint
+from aquifer_core.health.offers import Kind, Offer
 from aquifer_rpc.auth.exposure import is_loopback
 
 from aquifer_broker.app.probation.certificates import Terms, certificate_terms

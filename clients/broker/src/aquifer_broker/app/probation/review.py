@@ -8,8 +8,6 @@ from contextlib import suppress
 from typing import Final
 
 import structlog
-from aquifer_core.cluster_metadata import offers
-from aquifer_core.cluster_metadata.offers import Kind
 from aquifer_core.cluster_metadata.topology import (
     DIFFERS,
     INTER_BROKER_ENDPOINT,
@@ -17,6 +15,8 @@ from aquifer_core.cluster_metadata.topology import (
     Endpoint,
 )
 from aquifer_core.errors import AquiferError
+from aquifer_core.health import offers
+from aquifer_core.health.offers import Kind
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.app.probation.own_address import OwnAddresses

@@ -4,8 +4,8 @@ from collections.abc import Collection, Sequence
 from math import inf
 from typing import Final
 
-from aquifer_core.cluster_metadata.offers import is_established
 from aquifer_core.cluster_metadata.topology import BrokerInfo
+from aquifer_core.health.offers import is_established
 
 _ABSENCE_S: Final = 60.0
 """How long the established brokers may be away, as for a restart, before one that differed from them takes their place."""

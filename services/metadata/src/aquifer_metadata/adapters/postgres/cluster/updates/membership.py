@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from functools import reduce
 from typing import Any, Final
 
-from aquifer_core.cluster_metadata.offers import ESTABLISHED_FEATURE, OFFERS
 from aquifer_core.cluster_metadata.topology import (
     DIFFERS,
     MISSED_BROKER,
@@ -18,6 +17,7 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.errors import UnavailableError
+from aquifer_core.health.offers import ESTABLISHED_FEATURE, OFFERS
 from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy.ext.asyncio import AsyncConnection
 
