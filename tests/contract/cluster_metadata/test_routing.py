@@ -4,7 +4,12 @@ from contextlib import aclosing
 from dataclasses import replace
 
 import pytest
-from aquifer_core.cluster_metadata.topology import WITHDRAWN_FEATURE, Endpoint, GroupOffset
+from aquifer_core.cluster_metadata.topology import (
+    WITHDRAWN_FEATURE,
+    Endpoint,
+    GroupOffset,
+    NewTopic,
+)
 from aquifer_core.errors import ConcurrentUpdateError
 from fixtures.broker.cluster_steps import (
     COORDINATED,
@@ -14,6 +19,8 @@ from fixtures.broker.cluster_steps import (
     create,
     isr_change,
     new_process,
+    register,
+    snapshot,
     stop,
     stored_partition,
     stored_topic,
@@ -104,3 +111,15 @@ async def test_every_move_of_a_withdrawn_brokers_groups_fences_earlier_views(met
             while update.version == coordination.cluster_version:
                 update = await anext(updates)
             assert update.removed_broker_epoch == update.version
+
+
+@pytest.mark.wide
+async def test_a_broker_that_is_held_back_leads_no_new_partition_that_another_can(metadata):
+    await register(metadata, 1)
+    await register(metadata, 2, features=("withdrawn", "differs=it has no listener CLIENT"))
+    await metadata.create_topics(
+        [NewTopic(name=f"t{n}", num_partitions=4, replication_factor=n) for n in (1, 2)]
+    )
+    topics = (await snapshot(metadata)).topics
+    placed = {(info.leader, frozenset(info.isr)) for topic in topics for info in topic.partitions}
+    assert placed == {(1, frozenset({1})), (1, frozenset({1, 2}))}
