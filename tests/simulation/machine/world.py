@@ -247,8 +247,8 @@ class Process(asyncio.BaseEventLoop):
         heapq.heappush(world.timers, (when, next(_numbers), self, handle))
         return handle
 
-    def create_task(self, coro, *, name=None, context=None):
-        return _Task(coro, loop=self, name=name, context=context)
+    def create_task(self, coro, **options):
+        return _Task(coro, loop=self, **options)
 
     def create_future(self):
         return _Future(loop=self)

@@ -5,6 +5,7 @@ Calls that a lease depends on do not pass through here, so they never wait behin
 
 from collections.abc import Sequence
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from aquifer.metadata.v1 import write_batch_service_pb2 as pb
@@ -41,7 +42,7 @@ class MetadataCalls:
         self.level = 0
         method = WriteBatchServiceStub(channel).WriteBatch
         self._quick = CallBatches(partial(_send, method, may_wait=False))
-        self._patient = CallBatches(partial(_send, method, may_wait=True))
+        self._patient = CallBatches(partial(_send, method, may_wait=True), slow_s=inf)
         self.waits: Final = self._quick.waits
 
     async def write(

@@ -104,6 +104,7 @@ async def test_coordinator_must_see_newest_broker_before_writing(cluster_stub: S
     assert await stored(cluster_stub) == [11]
 
 
+@pytest.mark.wide
 async def test_other_cluster_changes_do_not_fence(cluster_stub: Stub) -> None:
     other = await Coordinator(cluster_stub, 2).register()
     coordinator = await Coordinator(cluster_stub, 1).register()

@@ -12,6 +12,8 @@ from typing import Final
 
 _SLICE_S: Final = 0.005
 _WOKEN_TOGETHER: Final = 32
+_ITERATIONS_BETWEEN: Final = 12
+"""Work in progress gets so many iterations between two slices, unless they take longer than a slice. An RPC needs dozens."""
 
 type _Queue = deque[asyncio.Future[None]]
 
@@ -31,15 +33,16 @@ class Intake:
     @property
     def is_open(self) -> bool:
         """Whether a request may start without `wait`."""
-        return not self._is_waking and self._has_time()
+        return not self._is_waking and self.has_time()
 
     async def wait(self, sender: Hashable) -> None:
         """Returns once the request may start."""
         await self._turn(self._waiting.setdefault(sender, deque()))
-        while not self._has_time():
+        while not self.has_time():
             await self._turn(self._passed_over)
 
-    def _has_time(self) -> bool:
+    def has_time(self) -> bool:
+        """Returns whether a request that has started may go on in this iteration."""
         if self._began_s is None:
             self._began_s = time.perf_counter()
             asyncio.get_running_loop().call_soon(self._end_slice)
@@ -57,7 +60,6 @@ class Intake:
         return turn
 
     def _wake(self) -> None:
-        """Runs once in each iteration, after the requests that it woke in the one before."""
         self._is_waking = bool(self._passed_over or self._waiting)
         for _ in range(_WOKEN_TOGETHER):
             if self._passed_over:
@@ -72,4 +74,13 @@ class Intake:
             if not turn.done():
                 turn.set_result(None)
         if self._is_waking:
-            asyncio.get_running_loop().call_soon(self._wake)
+            asyncio.get_running_loop().call_soon(self._rest, _ITERATIONS_BETWEEN)
+
+    def _rest(self, iterations: int, until_s: float | None = None) -> None:
+        """Runs after the requests that were woken last."""
+        now_s = time.perf_counter()
+        until_s = until_s or now_s + _SLICE_S
+        if iterations and now_s < until_s and (self._passed_over or self._waiting):
+            asyncio.get_running_loop().call_soon(self._rest, iterations - 1, until_s)
+        else:
+            self._wake()

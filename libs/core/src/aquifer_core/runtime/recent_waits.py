@@ -23,7 +23,12 @@ class RecentWaits:
             self._samples.append((now_s, wait_s))
 
     def median_s(self) -> float:
-        """Returns the median of the last 15 s, or 0 if there were too few waits to tell."""
-        since_s = time.monotonic() - WINDOW_S
-        waits_s = [wait_s for ended_s, wait_s in self._samples if ended_s >= since_s]
-        return statistics.median(waits_s) if len(waits_s) >= _MIN_SAMPLES else 0.0
+        """Returns the median of the last 15 s, or that of the last 5 s if that is lower. It is 0 if there were too few waits to tell."""
+        longer, shorter = self._since(WINDOW_S), self._since(WINDOW_S / 3)
+        if len(longer) < _MIN_SAMPLES or not shorter:
+            return 0.0
+        return min(statistics.median(longer), statistics.median(shorter))
+
+    def _since(self, ago_s: float) -> list[float]:
+        since_s = time.monotonic() - ago_s
+        return [wait_s for ended_s, wait_s in self._samples if ended_s >= since_s]

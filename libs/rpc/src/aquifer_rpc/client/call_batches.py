@@ -15,6 +15,7 @@ from aquifer_rpc.client.call_limit import waited_too_long
 
 MAX_WAIT_S: Final = 5.0
 _MAX_CALLS: Final = 4
+_MIN_WRITES: Final = 32
 _MAX_BYTES: Final = 256 << 10
 _OVERLAP_S: Final = 0.02
 """A batch starts beside a running one only this long after it. Sooner, it would mostly make both smaller."""
@@ -36,8 +37,15 @@ class CallBatches[W: Message, R]:
         waits: The time from a write's arrival to its result.
     """
 
-    def __init__(self, send: Callable[[Sequence[W]], Awaitable[Sequence[R]]]) -> None:
-        """`send` returns the results in order, within a deadline. Its error is that of every write."""
+    def __init__(
+        self, send: Callable[[Sequence[W]], Awaitable[Sequence[R]]], *, slow_s: float = 1.5
+    ) -> None:
+        """`send` returns the results in order, within a deadline. Its error is that of every write.
+
+        After a call that takes longer than `slow_s`, batches shrink. An overloaded server would otherwise finish no call in time.
+        """
+        self._slow_s = slow_s
+        self._max_writes = BATCHED_WRITES.most // 4
         self.waits: Final = RecentWaits()
         self._send = send
         self._waiting: deque[_Waiting[W, R]] = deque()
@@ -78,6 +86,7 @@ class CallBatches[W: Message, R]:
         self._start_if_due()
         if not batch:
             return
+        sent_s = time.monotonic()
         try:
             results = await self._send([each.write for each in batch])
             for each, result in zip(batch, results, strict=True):
@@ -90,12 +99,17 @@ class CallBatches[W: Message, R]:
         finally:
             for each in batch:
                 each.result.cancel()  # It has no effect unless this task was cancelled.
-        self.waits.note(time.monotonic() - batch[0].arrived_s)
+        now_s = time.monotonic()
+        self.waits.note(now_s - batch[0].arrived_s)
+        if now_s - sent_s > self._slow_s:
+            self._max_writes = max(_MIN_WRITES, min(self._max_writes, len(batch) // 2))
+        elif len(batch) >= self._max_writes:
+            self._max_writes = min(BATCHED_WRITES.most, self._max_writes * 5 // 4)
 
     def _take(self) -> list[_Waiting[W, R]]:
         batch: list[_Waiting[W, R]] = []
         size_bytes, oldest_s = 0, time.monotonic() - MAX_WAIT_S
-        while self._waiting and len(batch) < BATCHED_WRITES.most and size_bytes < _MAX_BYTES:
+        while self._waiting and len(batch) < self._max_writes and size_bytes < _MAX_BYTES:
             if (each := self._waiting.popleft()).result.done():
                 continue
             if each.arrived_s < oldest_s:

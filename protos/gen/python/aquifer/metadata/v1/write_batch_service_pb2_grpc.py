@@ -57,7 +57,7 @@ class WriteBatchServiceServicer:
         of other calls.
 
         Errors:
-        * `UNAVAILABLE`: a write has failed with that code. Any of the others may have taken effect.
+        * `UNAVAILABLE`: a write has failed with that code, other than for the bucket. Any of the others may have taken effect.
         * `INVALID_ARGUMENT` (INVALID_REQUEST): the batch has more than 500 writes. Nothing was stored.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

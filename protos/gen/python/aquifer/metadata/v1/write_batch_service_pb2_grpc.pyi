@@ -42,7 +42,7 @@ class WriteBatchServiceStub:
     of other calls.
 
     Errors:
-    * `UNAVAILABLE`: a write has failed with that code. Any of the others may have taken effect.
+    * `UNAVAILABLE`: a write has failed with that code, other than for the bucket. Any of the others may have taken effect.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): the batch has more than 500 writes. Nothing was stored.
     """
 
@@ -60,7 +60,7 @@ class WriteBatchServiceAsyncStub(WriteBatchServiceStub):
     of other calls.
 
     Errors:
-    * `UNAVAILABLE`: a write has failed with that code. Any of the others may have taken effect.
+    * `UNAVAILABLE`: a write has failed with that code, other than for the bucket. Any of the others may have taken effect.
     * `INVALID_ARGUMENT` (INVALID_REQUEST): the batch has more than 500 writes. Nothing was stored.
     """
 
@@ -81,7 +81,7 @@ class WriteBatchServiceServicer(metaclass=_abc_1.ABCMeta):
         of other calls.
 
         Errors:
-        * `UNAVAILABLE`: a write has failed with that code. Any of the others may have taken effect.
+        * `UNAVAILABLE`: a write has failed with that code, other than for the bucket. Any of the others may have taken effect.
         * `INVALID_ARGUMENT` (INVALID_REQUEST): the batch has more than 500 writes. Nothing was stored.
         """
 

@@ -15,6 +15,8 @@ from aquifer_metadata.domain.roster.attendance import SILENT_MS
 from aquifer_metadata.domain.roster.findings import first_names
 
 _BUSY: Final = 0.9
+_STRAINED: Final = 0.6
+"""A service that is this busy explains the long waits of its callers."""
 _SLOW_WAIT_S: Final = 1.0
 _SLOW_COMMIT_S: Final = 0.05
 _QUEUED_WRITE_S: Final = 0.1
@@ -30,28 +32,40 @@ def bottleneck_findings(replicas: Sequence[Replica]) -> Iterator[Finding]:
     """Yields one finding for each stage that is saturated or slow."""
     running = [each for each in replicas if not each.is_gone and each.reported_ago_ms < SILENT_MS]
     at_ease = [each for each in running if each.load.busy < _BUSY]
-    busy = {
-        service: [each for each in running if each.service == service and each.load.busy >= _BUSY]
-        for service in _REMEDIES
-    }
+    uploads = _waits(at_ease, lambda load: load.store_wait_s, _SLOW_WAIT_S, "a WAL upload")
+    writes = _waits(at_ease, lambda load: load.metadata_wait_s, _SLOW_WAIT_S, "a write of a client")
+    commits = _waits(at_ease, lambda load: load.database_wait_s, _SLOW_COMMIT_S, "a commit")
+    limits = dict.fromkeys(_REMEDIES, _BUSY)
+    if uploads:
+        limits["storage"] = _STRAINED
+    if writes and not commits:
+        limits["metadata"] = _STRAINED
     # The metadata service fills its core with small batches long before writes queue, because the batches then grow.
     if 0 < max((each.load.metadata_wait_s for each in running), default=0) < _QUEUED_WRITE_S:
-        busy["metadata"] = []
+        del limits["metadata"]
+    busy = {
+        service: found
+        for service, limit in limits.items()
+        if (
+            found := [
+                each for each in running if each.service == service and each.load.busy >= limit
+            ]
+        )
+    }
     for service, saturated in busy.items():
-        if saturated:
-            names = first_names([each.name for each in saturated])
-            cause = f"the bottleneck is the CPU of {names}, which had work for {saturated[0].load.busy:.0%} of the last 15 s"
-            yield FindingCode.BOTTLENECK.found(service, cause, _REMEDIES[service])
-    uploads = _waits(at_ease, lambda load: load.store_wait_s, _SLOW_WAIT_S, "a WAL upload")
-    if uploads and not busy["storage"]:
+        names = first_names([each.name for each in saturated])
+        share = min(each.load.busy for each in saturated)
+        cause = (
+            f"the bottleneck is the CPU of {names}, which had work for {share:.0%} of the last 15 s"
+        )
+        yield FindingCode.BOTTLENECK.found(service, cause, _REMEDIES[service])
+    if uploads and "storage" not in busy:
         yield FindingCode.BOTTLENECK.found(
             "object store",
             f"the bottleneck is the object store, or the link to it: {uploads}",
             "check the store's limits and the link's bandwidth; `aquifer store check` shows the time of a PUT",
         )
-    commits = _waits(at_ease, lambda load: load.database_wait_s, _SLOW_COMMIT_S, "a commit")
-    writes = _waits(at_ease, lambda load: load.metadata_wait_s, _SLOW_WAIT_S, "a write of a client")
-    if commits or (writes and not busy["metadata"]):
+    if commits or (writes and "metadata" not in busy):
         yield FindingCode.BOTTLENECK.found(
             "database",
             f"the bottleneck is PostgreSQL, or the link to it: {commits or writes}",

@@ -8,7 +8,7 @@ from aquifer.metadata.v1 import write_batch_service_pb2 as pb
 from aquifer.metadata.v1.write_batch_service_pb2_grpc import WriteBatchServiceServicer
 from aquifer_core.bounds.services import BATCHED_WRITES
 from aquifer_core.concurrency.intake import Intake
-from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
+from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError, UnavailableError
 from aquifer_rpc.convert.cluster import coordination_from_pb, group_offset_from_pb
 from aquifer_rpc.errors import to_status
 from aquifer_rpc.request_context import REQUEST_ID
@@ -46,7 +46,7 @@ class WriteBatchServicer(WriteBatchServiceServicer):
         writes: list[asyncio.Task[pb.WriteResult]] = []
         try:
             for write in request.writes:
-                if not self._intake.is_open:
+                if not self._intake.has_time():
                     await self._intake.wait(id(request))
                 # Started at once, it counts toward the time slice.
                 writing = self._write(write, context, may_wait=request.may_wait)
@@ -57,9 +57,12 @@ class WriteBatchServicer(WriteBatchServiceServicer):
             await asyncio.gather(*writes, return_exceptions=True)
             raise
         outcomes = await asyncio.gather(*writes, return_exceptions=True)
-        # The caller retries an outage with another replica, as it would a single RPC.
+        # The caller retries an outage with another replica, as it would a single RPC. No replica gets a manifest sooner.
         for outcome in outcomes:
-            if isinstance(outcome, UnavailableError):
+            if (
+                isinstance(outcome, UnavailableError)
+                and outcome.reason is not ErrorReason.CHANGE_NOT_IN_BUCKET
+            ):
                 raise outcome
         return pb.WriteBatchResponse(results=map(_result, outcomes))
 
