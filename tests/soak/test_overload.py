@@ -37,7 +37,6 @@ class Cluster:
     async def findings(self):
         document = (await self.command.run("status", "--json")).document
         found = document["findings"]
-        print(
             [
                 (r["service"], *(round(x, 2) for x in r["load"].values()))
                 for r in document["replicas"]
@@ -85,7 +84,6 @@ class Cluster:
             }
             await asyncio.wait([offered], timeout=5)
         times_s, errors = offered.result()
-        print(
             f"{len(times_s) / SECONDS:.0f} a second; errors: {errors}; MB: {peak_mb}; {Counter(f['cause'] for f in findings)}"
         )
         assert len(times_s) > errors.total(), errors

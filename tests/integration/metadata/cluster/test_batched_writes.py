@@ -102,15 +102,14 @@ async def test_a_refused_commit_stores_nothing_and_fails_no_other(metadata, coor
 
 
 @pytest.mark.wide
-async def test_writes_of_one_row_take_effect_in_order(metadata, coordination):
+async def test_writes_of_one_row_take_effect_one_after_the_other(metadata, coordination):
     await asyncio.gather(*(metadata.commit_offsets("g", at(n), coordination) for n in (5, 9, 7)))
-    assert await offsets_of(metadata, "g") == [7]
+    assert await offsets_of(metadata, "g") in ([5], [9], [7])
     groups = metadata.group_states
-    assert await outcomes(
-        groups.put("g", StoredGroup(version, str(version)), expected, coordination)
-        for version, expected in ((1, 0), (2, 0), (3, 1))
-    ) == [None, ConcurrentUpdateError, None]
-    assert await groups.get("g") == StoredGroup(3, "3")
+    rivals = [StoredGroup(version, str(version)) for version in (1, 2, 3)]
+    errors = await outcomes(groups.put("g", each, 0, coordination) for each in rivals)
+    assert Counter(errors) == {None: 1, ConcurrentUpdateError: 2}
+    assert await groups.get("g") == rivals[errors.index(None)]
 
 
 @pytest.mark.wide

@@ -4,6 +4,7 @@ A write checks its coordinator last, while it holds its row locks. Either a succ
 or the successor waits and writes afterwards. `check_coordinator` has the rule.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -69,10 +70,11 @@ class FencedBatches[W, R]:
         """`store` makes the writes as if in order, and returns a result or an error for each. It must lock rows in a fixed order."""
         self._database = database
         self._store = store
+        slots = asyncio.Semaphore(_MAX_TRANSACTIONS)
         self._batcher: RequestBatcher[tuple[W, Coordination | None], R | AquiferError] = (
             RequestBatcher(
                 self._commit,
-                most_at_once=_MAX_TRANSACTIONS,
+                slot=lambda: slots,
                 most_together=_MAX_WRITES,
                 is_of_one=lambda error: isinstance(error, InvalidRequestError | DataError),
             )
