@@ -1,11 +1,12 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clients`, `clouds`, `console`, `conversion`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manual          the run for docs/internals/performance.md, which replaces all figures in the file
 python -m bench writing         the same for that page's section on writing alone, which needs no peer
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks, slow_seeks
+python -m bench clients         each client of the matrix at 3, 30 and 300 partitions; a part is a library (clients.sarama)
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
 python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
 python -m bench merge           its parts are replay and compaction, which take about five minutes each
@@ -43,6 +44,7 @@ from bench.clouds import PARTS as CLOUD_PARTS
 from bench.compaction import measure as measure_compaction
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
+from bench.everyday import clients
 from bench.everyday import parts as everyday
 from bench.far import parts as far
 from bench.growth import measure as measure_growth
@@ -85,6 +87,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "compaction": {"": measure_compaction},
     "console": {"": measure_console},
     "storage": {"": measure_storage},
+    "clients": {part: partial(clients.measure, [part]) for part in clients.PARTS},
     "clouds": dict(CLOUD_PARTS),
     "metadata": {"": measure_metadata},
     "metadata_topic": {"": measure_metadata_topic},
@@ -118,11 +121,12 @@ AREAS: dict[str, dict[str, Measure]] = {
     "everyday": {part: partial(everyday.measure, [part]) for part in everyday.PARTS},
 }
 """The parts of each area; a part without name is the whole area."""
-TOGETHER = {"far": far.measure, "everyday": everyday.measure}
+TOGETHER = {"clients": clients.measure, "far": far.measure, "everyday": everyday.measure}
 """Areas whose chosen parts are measured in one call."""
 LONG = frozenset(
     {
         "audit",
+        "clients",
         "clouds",
         "console",
         "conversion",
