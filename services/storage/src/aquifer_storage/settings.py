@@ -213,7 +213,7 @@ class WalSettings(Group):
     cache_bytes: PositiveInt = 256 * MIB
     """Memory budget for recently written or read WAL files. A file is downloaded once while it stays cached."""
     max_transfers: PositiveInt = 16
-    """Maximum concurrent WAL transfers in each direction. Each holds a file in memory."""
+    """Maximum concurrent WAL transfers in each direction. Each holds a file in memory. As many uploads of up to 64 KiB may run beside them."""
 
 
 class DiskCacheSettings(Group):

@@ -8,7 +8,7 @@ from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
 
 from aquifer_broker.config.keys.diskless_keys import (
     DEFAULT_CAP_PER_S,
-    DEFAULT_SINGLE_REQUEST_CAP_PER_S,
+    DEFAULT_HIGHER_CAP_PER_S,
     MAX_PUTS_PER_SECOND,
     PUTS_PER_SECOND,
 )
@@ -35,9 +35,9 @@ class DisklessSettings:
         return self._explicit_cap_per_s or DEFAULT_CAP_PER_S
 
     @cached_property
-    def single_request_cap_per_s(self) -> float:
-        """Like `cap_per_s`, while a producer with one request in flight stays behind."""
-        return self._explicit_cap_per_s or DEFAULT_SINGLE_REQUEST_CAP_PER_S
+    def higher_cap_per_s(self) -> float:
+        """Like `cap_per_s`, while a producer with one request in flight stays behind, or one that sends each of many partitions alone."""
+        return self._explicit_cap_per_s or DEFAULT_HIGHER_CAP_PER_S
 
     @cached_property
     def cap_key(self) -> str:

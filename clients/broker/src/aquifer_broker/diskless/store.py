@@ -11,6 +11,7 @@ import structlog
 from aquifer_client import RemoteRoleConfig
 from aquifer_client.wal import GrpcWalStore
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
+from aquifer_core.concurrency.transfers import Transfers
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,
@@ -32,23 +33,29 @@ _SLOW_S: Final = 2.0
 
 
 class ZonePreferringStore:
-    """Uses the replicas of this broker's zone, and any replica for a while after they fail."""
+    """Uses the replicas of this broker's zone, and any replica for a while after they fail. Those that are slow but finish other calls have not failed."""
 
     def __init__(self, zone: WalStore, fallback: WalStore) -> None:
         self._zone = zone
         self._fallback = fallback
         self._avoid_until_s = -inf
+        self._uploads, self._downloads = Transfers(), Transfers()
 
     async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
-        await self._call(lambda store: store.put(file, sections))
+        size_bytes = sum(sum(map(len, section.batches)) for section in sections)
+        await self._call(lambda store: store.put(file, sections), self._uploads, size_bytes)
 
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
-        return await self._call(lambda store: store.read(file, position, size))
+        return await self._call(
+            lambda store: store.read(file, position, size), self._downloads, size
+        )
 
-    async def _call[T](self, operation: Callable[[WalStore], Awaitable[T]]) -> T:
+    async def _call[T](
+        self, operation: Callable[[WalStore], Awaitable[T]], transfers: Transfers, size_bytes: int
+    ) -> T:
         if time.monotonic() >= self._avoid_until_s:
             try:
-                async with asyncio.timeout(_ZONE_TIMEOUT_S):
+                async with transfers.run(size_bytes, _ZONE_TIMEOUT_S):
                     return await operation(self._zone)
             except (UnavailableError, DeadlineExceededError, TimeoutError) as error:
                 logger.warning("zone_storage_unavailable", error=str(error) or "timed out")
@@ -67,6 +74,7 @@ class PatientStore:
         self.direct = store
         self._failing_since_s = inf
         self._started_s: dict[object, float] = {}
+        self._next_upload: asyncio.Future[None] | None = None
 
     @property
     def is_troubled(self) -> bool:
@@ -78,8 +86,17 @@ class PatientStore:
         """Ends the record of a failure, as after a call of `direct` that has worked."""
         self._failing_since_s = inf
 
+    def next_upload(self) -> asyncio.Future[None]:
+        """A future that is done when `put` next succeeds. It must not be cancelled."""
+        if self._next_upload is None:
+            self._next_upload = asyncio.get_running_loop().create_future()
+        return self._next_upload
+
     async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
         await self._call(lambda: self.direct.put(file, sections))
+        if self._next_upload is not None:
+            self._next_upload.set_result(None)
+            self._next_upload = None
 
     async def read(self, file: WalFileId, position: int, size: int) -> Buffer:
         return await self._call(lambda: self.direct.read(file, position, size))

@@ -5,25 +5,37 @@ one. docs/internals/wal.md explains why neither may drop its condition.
 """
 
 import asyncio
+import secrets
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.concurrency.task_owner import TaskOwner
+from aquifer_core.concurrency.transfers import SMALL_BYTES, Transfer, Transfers
 from aquifer_core.concurrency.write_repeater import WriteRepeater
+from aquifer_core.errors import AquiferError
 from aquifer_rpc.telemetry import semconv
 
 from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless.storage_probe import probe_sections
+from aquifer_broker.diskless.store_pace import SLOW_S, StorePace
 from aquifer_broker.protocol.recent_traffic import RECENT
 
 logger = structlog.get_logger(__name__)
+
+_PROBE_EVERY_S: Final = 2.0
 
 Attempts = list[asyncio.Task[WalFileId | Exception]]
 """The uploads of one file. Each returns the name under which it has stored the file, or its error."""
 
 
 class WalUploads:
-    """The uploads of one WAL writer."""
+    """The uploads of one WAL writer.
+
+    While large files are slow, it uploads a tiny one now and then. That shows whether the store is alive, and what its latency is.
+    """
 
     def __init__(
         self,
@@ -31,10 +43,17 @@ class WalUploads:
         tasks: TaskOwner,
         on_stored: Callable[[WalFileId, Sequence[WalSection]], object],
     ) -> None:
-        """`on_stored` is also called for the slower of two uploads, so that its file is deleted without a scan."""
+        """`on_stored` is also called for files that will not be committed, so that they are deleted without a scan."""
+        self._transfers = Transfers()
+        self.pace = StorePace(self._transfers)
         self._store = store
+        self._tasks = tasks
         self._repeater = WriteRepeater[WalFileId](tasks)
         self._on_stored = on_stored
+        self._now_s = asyncio.get_running_loop().time
+        self._watcher: asyncio.Task[None] | None = None
+        self._probing: asyncio.Task[None] | None = None
+        self._probe: tuple[WalFileId, Sequence[WalSection]]
 
     async def put(
         self, file: WalFileId, sections: Sequence[WalSection], timeout_s: float, running: Attempts
@@ -44,22 +63,67 @@ class WalUploads:
         Args:
             file: The file's first name.
             sections: Its batches.
-            timeout_s: The time for all attempts together.
-            running: Is left with the slower attempt, which keeps `sections` in memory until it ends.
+            timeout_s: The time for all attempts together. It begins again whenever the store finishes a file that has not overtaken this one.
+            running: Is left with the slower attempt, which keeps `sections` in memory until it ends. That of a large file is cancelled.
 
         Raises:
             AquiferError: The last attempt failed. Both names may or may not exist.
             TimeoutError: The last attempt timed out, with the same consequence.
         """
-        deadline_s = asyncio.get_running_loop().time() + timeout_s
+        size_bytes = sum(sum(map(len, section.batches)) for section in sections)
+        timeout_s *= self.pace.patience
+        first: Transfer | None = None
 
         async def write(name: WalFileId) -> None:
-            if name != file:
-                logger.info("wal_put_repeated", file=str(file))
-            async with asyncio.timeout_at(deadline_s):
+            nonlocal first
+            async with self._transfers.run(size_bytes, timeout_s) as upload:
+                if first is None:
+                    first = upload
+                else:
+                    logger.info("wal_put_repeated", file=str(file))
+                    upload.timeout.reschedule(first.timeout.when())
                 await self._store.put(name, sections)
-            telemetry.PUTS.add(1, {semconv.OUTCOME.key: "ok"})
-            RECENT.current().wal_puts += 1
-            self._on_stored(name, sections)
+            self._stored(upload, name, sections)
 
-        return await self._repeater.run(write, file, file.repeat, running)
+        def may_repeat() -> bool:
+            return first is not None and self._transfers.may_have_stalled(first)
+
+        if size_bytes > SMALL_BYTES:
+            now_s = self._now_s()
+            if delay_s := self.pace.take_start_s(size_bytes, now_s) - now_s:
+                await asyncio.sleep(delay_s)
+            self._probe = file, probe_sections(sections[0].topic_id_partition)
+            if self._watcher is None or self._watcher.done():
+                self._watcher = self._tasks.start(self._watch(timeout_s))
+        try:
+            return await self._repeater.run(write, file, file.repeat, running, may_repeat)
+        finally:
+            if size_bytes > SMALL_BYTES:
+                for attempt in running:
+                    attempt.cancel()
+
+    def _stored(self, upload: Transfer, name: WalFileId, sections: Sequence[WalSection]) -> None:
+        self.pace.note_stored(upload, self._now_s())
+        telemetry.PUTS.add(1, {semconv.OUTCOME.key: "ok"})
+        RECENT.current().wal_puts += 1
+        self._on_stored(name, sections)
+
+    async def _watch(self, timeout_s: float) -> None:
+        """Runs while large files are under way."""
+        await asyncio.sleep(SLOW_S)
+        while (upload := self._transfers.oldest_large()) is not None:
+            now_s = self._now_s()
+            self.pace.note_waiting(upload, now_s)
+            is_slow = now_s - upload.started_s >= SLOW_S or self.pace.slow_s(now_s)
+            is_due = is_slow and now_s - self.pace.small_stored_s >= max(_PROBE_EVERY_S, self.pace.horizon_s)
+            if is_due and (self._probing is None or self._probing.done()):
+                self._probing = self._tasks.start(self._put_probe(timeout_s))
+            await asyncio.sleep(SLOW_S / 2)
+
+    async def _put_probe(self, timeout_s: float) -> None:
+        like, sections = self._probe
+        name = WalFileId(like.epoch, like.broker_id, like.broker_epoch, secrets.randbits(61))
+        with suppress(AquiferError, TimeoutError):
+            async with self._transfers.run(0, timeout_s) as upload:
+                await self._store.put(name, sections)
+            self._stored(upload, name, sections)

@@ -23,6 +23,7 @@ from cachetools import TTLCache
 
 from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.pacing import ProducerPacing
+from aquifer_broker.diskless.rotation import Rotation
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.waiting import Turns
 from aquifer_broker.diskless.writer import WalWriter
@@ -106,7 +107,7 @@ class _Backlog:
 
     Attributes:
         held_s: Their wait for the upload limit.
-        has_higher_cap: It has been given the cap of a producer with one request in flight.
+        has_higher_cap: It has been given `DisklessSettings.higher_cap_per_s`.
     """
 
     since_s: float
@@ -140,9 +141,10 @@ class _Window:
         self.backlog: _Backlog | None = None
         self.waiting: _Backlog | None = None
         self.turns = Turns()
+        self.rotation = Rotation()
         self.pacing = ProducerPacing()
         self._arrived_s = self._released_s = -inf
-        self._max_in_flight = self._lockstep_requests = 0
+        self._max_in_flight = self._lockstep_requests = self._lockstep_size = 0
         self._lagging: TopicIdPartition | None = None
         self._lagging_s = -inf
         self._ended_full = False
@@ -158,20 +160,26 @@ class _Window:
         fresh_s = max(interval_s, _MIN_FRESH_S)
         sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
         self.pacing.note_request(now_s, interval_s, is_full=sent.is_full)
+        self.rotation.note_request([partition for partition, _ in batches], now_s)
         # A stall is a long silence that ends as soon as a response is sent.
         silence_s, gap_s = self._released_s - self._arrived_s, now_s - self._released_s
         if silence_s >= interval_s / 2 and gap_s < fresh_s / 2:
             self.size = self._max_in_flight
-        # No silence is long while files close early for others. A window of one still shows: each request follows a response at once.
-        is_in_lockstep = not self.in_flight and gap_s < _LOCKSTEP_GAP_SHARE * silence_s
-        self._lockstep_requests = self._lockstep_requests + 1 if is_in_lockstep else 0
+        # No silence is long while files close early for others. A window still shows: it is equally full each time, and a request follows a response at once.
+        if silence_s >= 0:
+            is_in_lockstep = gap_s < _LOCKSTEP_GAP_SHARE * silence_s
+            is_in_lockstep &= self._max_in_flight == self._lockstep_size
+            self._lockstep_requests = self._lockstep_requests + 1 if is_in_lockstep else 0
+            self._lockstep_size = self._max_in_flight
         if self._lockstep_requests >= _LOCKSTEP_REQUESTS and not self.size:
-            self.size = 1
+            self.size = self._lockstep_size
         self.in_flight.append(sent)
         self.in_flight_bytes += sent.size_bytes
         self._arrived_s, self._max_in_flight = now_s, len(self.in_flight)
         if len(self.in_flight) > self.size:
             self.size = 0
+        if len(self.in_flight) > self._lockstep_size:
+            self._lockstep_requests = 0
 
     def remove(self, now_s: float) -> None:
         if len(self.in_flight) == self._max_in_flight:
@@ -285,6 +293,8 @@ class ProducerWindows:
             self._serve_waiting(client, window, now_s)
         else:
             window.waiting = None
+        if is_full and self._is_pressing(window, now_s):
+            self._serve_rotation(client, window)
         return True
 
     def responded(self, client: Client) -> int:
@@ -351,11 +361,22 @@ class ProducerWindows:
             long_s=max(interval_s / 2, _LONG_TURN_S),
         )
 
+    def _is_pressing(self, window: _Window, now_s: float) -> bool:
+        """Whether a window that has just become full did so soon after it had room."""
+        free_s = max(window.responded_s, window.pacing.ends_s)
+        return now_s - free_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
+
+    def _serve_rotation(self, client: Client, window: _Window) -> None:
+        """Asks for an early upload of a full window, if the usual rate gives its producer's partitions too few turns."""
+        cap_per_s = window.rotation.uploads_per_s(window.size, self._settings)
+        if cap_per_s * self._settings.interval_s > 1:
+            for writer in self._writers:
+                writer.flush_early(client, window.in_flight[-1].arrived_s, cap_per_s)
+
     def _judge(self, window: _Window, batches: Batches, now_s: float) -> None:
         """Starts, continues or ends the backlog of a window that has just become full."""
         backlog = window.backlog
-        free_s = max(window.responded_s, window.pacing.ends_s)
-        is_pressing = now_s - free_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
+        is_pressing = self._is_pressing(window, now_s)
         if backlog is not None and not window.has_true_times:
             # A steady load has equal requests too, but they shrink when responses come sooner.
             is_pressing &= window.in_flight_bytes >= _FULL_SHARE * backlog.window_bytes
@@ -397,17 +418,22 @@ class ProducerWindows:
         """Returns the most uploads a second that the request which has just arrived may cause.
 
         A producer with one request in flight needs an upload for each request, so it has a higher cap. That applies only
-        once the usual cap has failed to end its backlog, and while its batches are both large and old.
+        once the usual cap has failed to end its backlog, and while its batches are both large and old. Very many partitions that take turns have it too.
         """
-        if not (
+        settings = self._settings
+        is_single = (
             window.size == 1
             and window.in_flight[-1].is_overdue
             and backlog.seen_s - backlog.since_s >= _HURRY_AFTER_S
+        )
+        if (
+            not is_single
+            and window.rotation.uploads_per_s(window.size, settings) <= settings.cap_per_s
         ):
-            return self._settings.cap_per_s
+            return settings.cap_per_s
         if not backlog.has_higher_cap:
             backlog.has_higher_cap, backlog.held_s = True, 0.0
-        return self._settings.single_request_cap_per_s
+        return settings.higher_cap_per_s
 
     def _flush_early(
         self,
@@ -438,9 +464,7 @@ class ProducerWindows:
         if duration_s < _REPORT_AFTER_S or backlog.seen_s == backlog.counted_s:
             return
         settings, is_limited = self._settings, backlog.held_s >= _LIMITED_SHARE * duration_s
-        cap_per_s = (
-            settings.single_request_cap_per_s if backlog.has_higher_cap else settings.cap_per_s
-        )
+        cap_per_s = settings.higher_cap_per_s if backlog.has_higher_cap else settings.cap_per_s
         found = ProducerBehind(
             client_id=client_id,
             principal=client.principal or "",

@@ -12,13 +12,13 @@ from typing import Any, Final
 import structlog
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.concurrency.task_owner import TaskOwner
-from aquifer_core.errors import AquiferError
+from aquifer_core.concurrency.transfers import SMALL_BYTES
+from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.formats.batches.batch_layout import Field
 from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, BatchHeader, RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates, encode_placeholder
 from aquifer_core.ports import Clock
-from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_core.tuples import from_fields
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
@@ -27,6 +27,7 @@ from opentelemetry import trace
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless.buffer import Room, WalBuffer
 from aquifer_broker.diskless.closing import Closing, ClosingPolicy
 from aquifer_broker.diskless.committer import (
     CommitResult,
@@ -41,15 +42,20 @@ from aquifer_broker.diskless.uploads import Attempts, WalUploads
 logger = structlog.get_logger(__name__)
 
 _PUT_TIMEOUT_S: Final = 10.0
+# By then a probe is under way, so a dead store is noticed even if all producers have short time-outs.
+_ABANDON_AFTER_S: Final = 2.0
 # Bookkeeping per batch, charged to the buffer until the batch has a result.
 ENTRY_BYTES: Final = 2048
 _MAX_FILE_BATCHES: Final = 4096
+_IDLE_S: Final = 5.0
 _FAILED_STREAMS: Final = 100_000
 _FAILURE_MEMORY_S: Final = 60.0
 _OK: Final = ErrorCode.none
 _TIMED_OUT: Final = CommitResult(ErrorCode.request_timed_out)
+_AFTER_FAILURE: Final = "an earlier batch of this producer failed"
 
 _coordinates: Final = from_fields(Coordinates)
+_room: Final = from_fields(Room)
 _section: Final = from_fields(WalSection)
 _stored_batch: Final = from_fields(StoredBatch)
 
@@ -66,6 +72,7 @@ class WriteRequest:
     Attributes:
         deadline_s: In event loop time.
         on_failure: Called for each batch that fails. It must not block.
+        has_left: Whether the producer has closed its connection; None if it expects no response.
         is_arriving: Further batches follow without a wait. A file that is due stays open for them.
     """
 
@@ -74,6 +81,7 @@ class WriteRequest:
     deadline_s: float
     span: trace.Span = trace.INVALID_SPAN
     on_failure: Callable[[], None] | None = None
+    has_left: Callable[[], bool] | None = None
     is_arriving: bool = False
     _open: dict[Write, None] = field(default_factory=dict, init=False)
     _timer: asyncio.TimerHandle | None = field(default=None, init=False)
@@ -116,15 +124,20 @@ class _File:
 
     Attributes:
         closing: Set while the policy counts it as under way.
+        extra_bytes: Those that have passed the store's limit.
+        upload: Set during the upload of a large file, which ends when it expires.
     """
 
     opened_s: float
     batches: list[tuple[Write, bytes]] = field(default_factory=list)
     requests: dict[WriteRequest, None] = field(default_factory=dict)
     size_bytes: int = 0
+    extra_bytes: int = 0
     without_result: int = 0
+    closed_s: float = 0.0
     stored_s: float = 0.0
     closing: Closing | None = None
+    upload: asyncio.Timeout | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -176,7 +189,9 @@ class WalWriter:
         on_stored: Callable[[WalFileId, Sequence[WalSection]], object],
     ) -> None:
         """`on_stored` must not block."""
-        self.buffer = WeightedSemaphore(settings.buffer_bytes)
+        self._uploads = WalUploads(store, tasks, on_stored)
+        self._pace = self._uploads.pace
+        self.buffer = WalBuffer(settings.buffer_bytes, self._pace)
         self.policy = ClosingPolicy(settings.interval_s)
         self.is_expected: Callable[[Any, float], bool] = lambda _connection, _closed_s: False
         self.adds_to_transactions = committer.adds_to_transactions
@@ -185,7 +200,6 @@ class WalWriter:
         self._backlog_bytes = settings.buffer_bytes // 2
         self._node_id = node_id
         self._view = view
-        self._uploads = WalUploads(store, tasks, on_stored)
         self._committer = committer
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
@@ -209,40 +223,43 @@ class WalWriter:
         """Whether every batch has its result."""
         return not self._streams
 
+    @property
+    def store_wait_s(self) -> float:
+        """How long the store has lately held batches up, before their upload or in a slow one. It is 0 while the store keeps up."""
+        is_busy = self._uploading_bytes or self._loop.time() - self.policy.closed_s < _IDLE_S
+        slow_s = self._pace.slow_s(self._loop.time()) if is_busy else 0.0
+        return max(self.buffer.store_wait_s, slow_s)
+
     async def add(
         self, partition: TopicIdPartition, batch: RecordBatch, request: WriteRequest
     ) -> Write:
         """Buffers a validated batch, waiting for room."""
-        header, data = batch.header, _detached(batch)
-        write = Write(partition, _key(partition, header, request.connection), request, header)
-        refusal, size_bytes = self._committer.refusal((partition,)), len(data)
-        if refusal is None and not self.buffer.try_acquire(size_bytes + ENTRY_BYTES):
-            refusal = await self._await_room(size_bytes + ENTRY_BYTES, request.deadline_s)
-        if refusal is None:
-            self._gather([write], [data], request)
-        else:
-            self._note_failure(write, refusal)
-            _set_result(write, refusal)
+        (write,) = await self.add_all([(partition, batch.header, _detached(batch))], request)
         return write
 
     async def add_all(self, batches: Sequence[NewBatch], request: WriteRequest) -> list[Write]:
-        """Like `add` for each of one or more batches, but in one step if there is room for all."""
+        """Like `add` for each of one or more batches. They wait together, unless some must be refused."""
         contents = [data for _, _, data in batches]
-        weight = sum(map(len, contents)) + ENTRY_BYTES * len(contents)
-        if (
-            self._committer.refusal(partition for partition, _, _ in batches) is not None
-            or weight > self.buffer.capacity
-            or not self.buffer.try_acquire(weight)
-        ):
-            return [
-                await self.add(partition, RecordBatch.with_header(data, header), request)
-                for partition, header, data in batches
-            ]
+        room = _room((sum(map(len, contents)), ENTRY_BYTES * len(contents), 0))
         writes = [
             Write(partition, _key(partition, header, request.connection), request, header)
             for partition, header, _ in batches
         ]
-        self._gather(writes, contents, request)
+        refusal = self._committer.refusal(partition for partition, _, _ in batches)
+        if refusal is None and self.buffer.is_contended:
+            refusal = self._futility(writes, request)
+        is_too_large = room.size_bytes + room.entry_bytes > self.buffer.capacity
+        if len(batches) > 1 and (refusal is not None or is_too_large):
+            return [write for batch in batches for write in await self.add_all([batch], request)]
+        outcome: Room | CommitResult = refusal or room
+        if refusal is None and not self.buffer.try_acquire(room):
+            outcome = await self._await_room(room, writes, request)
+        if isinstance(outcome, Room):
+            self._gather(writes, contents, request, is_extra=outcome.extra_bytes > 0)
+        else:
+            for write in writes:
+                self._note_failure(write, outcome)
+                _set_result(write, outcome)
         return writes
 
     def next_closing_s(self) -> float:
@@ -277,6 +294,7 @@ class WalWriter:
 
     def give_up(self, cause: str) -> None:
         """Fails all batches without a result, so that their producers turn to another broker."""
+        self.buffer.refuse_all(cause)
         for write in [next(iter(stream)) for stream in self._streams.values()]:
             code = ErrorCode.request_timed_out if write.is_sent else ErrorCode.kafka_storage_error
             self._complete(write, CommitResult(code, cause))
@@ -295,12 +313,25 @@ class WalWriter:
             if write in self._streams.get(write.key, ()):
                 self._complete(write, _TIMED_OUT)
 
+    def _futility(self, writes: Sequence[Write], request: WriteRequest) -> CommitResult | None:
+        """The error for batches that their producer has given up or will send again, so that they take no turn from others."""
+        if request.has_left is not None and request.has_left():
+            return _TIMED_OUT
+        if any(self._follows_failure(write) and write.key not in self._streams for write in writes):
+            return CommitResult(ErrorCode.kafka_storage_error, _AFTER_FAILURE)
+        return None
+
     def _gather(
-        self, writes: Sequence[Write], contents: Sequence[bytes], request: WriteRequest
+        self,
+        writes: Sequence[Write],
+        contents: Sequence[bytes],
+        request: WriteRequest,
+        *,
+        is_extra: bool,
     ) -> None:
         """Puts batches for which the buffer has room into the open file, and closes each file that they fill."""
         request.track(writes, self)
-        streams, max_bytes = self._streams, self._file_bytes
+        streams, max_bytes = self._streams, self._full_bytes()
         for entry in zip(writes, contents, strict=True):
             write, size_bytes = entry[0], len(entry[1])
             streams.setdefault(write.key, {})[write] = None
@@ -312,24 +343,35 @@ class WalWriter:
             file.batches.append(entry)
             file.requests[request] = None
             file.size_bytes += size_bytes
+            if is_extra:
+                file.extra_bytes += size_bytes
             file.without_result += 1
             if file.size_bytes >= max_bytes or len(file.batches) >= _MAX_FILE_BATCHES:
                 self._close_file()
 
-    async def _await_room(self, size_bytes: int, deadline_s: float) -> CommitResult | None:
+    def _full_bytes(self) -> float:
+        """The size at which a file closes. It is smaller while the store's limit holds producers back."""
+        pace = self._pace
+        is_limited = self._loop.time() - self.buffer.limited_s < 2 * pace.horizon_s
+        return min(self._file_bytes, pace.file_bytes) if is_limited else self._file_bytes
+
+    async def _await_room(self, room: Room, writes: Sequence[Write], request: WriteRequest) -> Room | CommitResult:
+        self.review_soon()
         try:
-            async with asyncio.timeout_at(deadline_s):
-                await self.buffer.acquire(size_bytes)
-        except TimeoutError:
-            message = (
-                "the WAL buffer is full; check the object store or raise diskless.wal.buffer.bytes"
+            room = await self.buffer.acquire(
+                room, request.connection, request.deadline_s, is_awaited=request.has_left is not None
             )
-            return CommitResult(ErrorCode.kafka_storage_error, message)
-        return None
+        except UnavailableError as error:
+            return CommitResult(ErrorCode.kafka_storage_error, error.message)
+        if (refusal := self._futility(writes, request)) is not None:
+            self.buffer.give_back(room)
+        return refusal or room
 
     def _close_if_due(self) -> None:
-        """Closes the open file if it is due, unless uploads are backlogged: a small file would then only cost another request."""
+        """Closes the open file if it is due, unless uploads are backlogged or slow: a small file would then only cost another request."""
         self._review = None
+        if (file := self._open) is not None and file.size_bytes >= self._full_bytes():
+            self._close_file()
         if (file := self._open) is None or self._uploading_bytes > self._backlog_bytes:
             return
         # Timers have a resolution of a millisecond, and can be early by a part of it.
@@ -340,6 +382,7 @@ class WalWriter:
                 connections.pop()
             is_arriving = any(request.is_arriving for request in file.requests)
             due_s = policy.due_s(file.opened_s, is_arriving, bool(connections))
+            due_s = max(due_s, policy.closed_s + self._pace.spacing_s(now_s))
         if due_s <= now_s:
             self._close_file()
         elif due_s != self._timer_s:
@@ -359,6 +402,7 @@ class WalWriter:
         file.closing = self.policy.close(file.opened_s, len(file.requests), now_s, wall_ms)
         self._last_connections = list({request.connection: None for request in file.requests})
         telemetry.record_stage("gather", now_s - file.opened_s)
+        file.closed_s = now_s
         self._uploading_bytes += file.size_bytes
         self._tasks.start(self._upload(file))
 
@@ -372,7 +416,11 @@ class WalWriter:
         """Stores and commits a file. The buffer counts it until no attempt holds its batches."""
         running: Attempts = []
         try:
-            await self._store_and_commit(file, running)
+            try:
+                if file.without_result:
+                    await self._store_and_commit(file, running)
+            finally:
+                self.buffer.end_upload(file.size_bytes, file.extra_bytes)
             if not any(write.is_sent and write.result is None for write, _ in file.batches):
                 self._end(file)
             if running:
@@ -409,7 +457,12 @@ class WalWriter:
         groups = self._by_partition(file)
         sections = [section for section, _ in groups]
         started_s = self._loop.time()
-        file_id = await self._uploads.put(file_id, sections, _PUT_TIMEOUT_S, running)
+        async with asyncio.timeout(None) as upload:
+            file.upload = upload if file.size_bytes > SMALL_BYTES else None
+            try:
+                file_id = await self._uploads.put(file_id, sections, _PUT_TIMEOUT_S, running)
+            finally:
+                file.upload = None
         position, file.stored_s = 0, self._loop.time()
         for _, writes in groups:
             for write in writes:
@@ -423,9 +476,11 @@ class WalWriter:
         return file_id
 
     def _by_partition(self, file: _File) -> list[tuple[WalSection, list[Write]]]:
-        """Groups a file's batches by partition. Partitions of one leader are adjacent, so that it reads them with one request."""
+        """Groups the batches that still lack a result by partition. Partitions of one leader are adjacent, so that it reads them with one request."""
         topics: dict[bytes, dict[int, tuple[list[bytes], list[Write]]]] = defaultdict(dict)
         for write, data in file.batches:
+            if write.result is not None:
+                continue
             topic_id, number, _ = write.key
             if (group := topics[topic_id].get(number)) is None:
                 topics[topic_id][number] = [data], [write]
@@ -481,9 +536,7 @@ class WalWriter:
             for successor in stream[stream.index(write) + 1 :]:
                 is_in_doubt = successor.is_sent
                 code = ErrorCode.request_timed_out if is_in_doubt else ErrorCode.kafka_storage_error
-                self._finish(
-                    successor, CommitResult(code, "an earlier batch of this producer failed")
-                )
+                self._finish(successor, CommitResult(code, _AFTER_FAILURE))
         elif self._has_failed:
             self._failed.pop(write.key, None)
         self._finish(write, result)
@@ -505,6 +558,8 @@ class WalWriter:
         if result.error is not _OK:
             if write.is_sent and write.stored is not None:
                 self._committer.abandon(write.stored)
+            if file.upload is not None and not file.without_result:
+                file.upload.reschedule(file.closed_s + _ABANDON_AFTER_S)
         elif not file.without_result:
             telemetry.record_stage("commit", self._loop.time() - file.stored_s)
         if write.is_sent or not file.without_result:

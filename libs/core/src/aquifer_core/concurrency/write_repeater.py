@@ -38,6 +38,7 @@ class WriteRepeater[Name]:
         name: Name,
         second_name: Name,
         running: list[asyncio.Task[Name | Exception]],
+        may_repeat: Callable[[], bool] = lambda: True,
     ) -> Name:
         """Stores an object, and returns the name that was stored first.
 
@@ -46,6 +47,7 @@ class WriteRepeater[Name]:
             name: The name to try first.
             second_name: The name for a repeat.
             running: An empty list, which is left with the slower attempt.
+            may_repeat: Whether a late write may have stalled. It is asked again until it agrees.
 
         Raises:
             AquiferError: The last attempt failed. Both names may or may not exist.
@@ -55,6 +57,8 @@ class WriteRepeater[Name]:
         delay_s = max(_MIN_DELAY_S, _DELAY_MEDIANS * median(self._durations_s or [0]))
         running.append(self._tasks.start(self._attempt(write, name)))
         ended, _ = await asyncio.wait(running, timeout=delay_s)
+        while not (ended or may_repeat()):
+            ended, _ = await asyncio.wait(running, timeout=_MIN_DELAY_S / 4)
         if not ended and self._tokens >= 1:
             self._tokens -= 1
             running.append(self._tasks.start(self._attempt(write, second_name)))

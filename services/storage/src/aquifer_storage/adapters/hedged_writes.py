@@ -4,6 +4,9 @@ from collections import defaultdict
 from functools import partial
 from typing import Final
 
+from aquifer_core.concurrency.transfers import Transfer, Transfers
+
+from aquifer_storage.adapters.interruption import MAY_ARRIVE_LATE
 from aquifer_storage.adapters.s3.hedging import MIN_DELAY_S, Hedger, ResponseTimer
 from aquifer_storage.domain.ports import ObjectStore, Written
 from aquifer_storage.domain.store_speed import Samples
@@ -34,19 +37,28 @@ class _WriteHedger(Hedger):
 
 
 class HedgedWrites:
-    """Implements `domain.ports.PromptWriter`. A write is compared with others of about its size."""
+    """Implements `domain.ports.PromptWriter`. A write is compared with others of about its size, and is not sent again if it only shares a slow link with them.
+
+    A write that is cancelled, or has lost, stops sending at once. If the store has all of it by then, the object may still appear.
+    """
 
     def __init__(self, objects: ObjectStore, ratio: float) -> None:
         """`ratio` is the fraction of writes that may be sent again; 0 disables that."""
         self._objects = objects
         self._hedgers: defaultdict[int, Hedger] = defaultdict(partial(_WriteHedger, ratio))
+        self._transfers = Transfers()
 
     async def create(self, key: str, data: bytes) -> Written:
-        async def write(timer: ResponseTimer) -> Written:
-            with timer:
-                return await self._objects.create(key, data)
+        sent: list[Transfer] = []
 
-        return await self._hedgers[(len(data) // _SMALLEST_CLASS_BYTES).bit_length()].run(write)
+        async def write(timer: ResponseTimer) -> Written:
+            with timer, MAY_ARRIVE_LATE.set(True):
+                async with self._transfers.run(len(data), None) as transfer:
+                    sent.append(transfer)
+                    return await self._objects.create(key, data)
+
+        hedger = self._hedgers[(len(data) // _SMALLEST_CLASS_BYTES).bit_length()]
+        return await hedger.run(write, may_hedge=lambda: self._transfers.may_have_stalled(sent[0]))
 
     async def close(self) -> None:
         """Waits for the requests that lost. The store stays open."""

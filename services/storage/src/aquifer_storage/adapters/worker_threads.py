@@ -7,6 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from aquifer_core.concurrency.shielding import shielded
 
+from aquifer_storage.adapters.interruption import CURRENT, Interruption
+
 
 class WorkerThreads:
     """A thread pool for blocking calls; each call needs its own timeout."""
@@ -17,10 +19,10 @@ class WorkerThreads:
     async def run[**P, T](self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a call in a thread and return what it returns.
 
-        A running call cannot be interrupted. Cancellation waits for it, so that its resources stay
-        valid.
+        Cancellation stops a request that the call is sending, and waits for the call, so that its resources stay valid.
         """
-        context = contextvars.copy_context()
+        context, interruption = contextvars.copy_context(), Interruption()
+        context.run(CURRENT.set, interruption)
         work = self._pool.submit(lambda: context.run(call, *args, **kwargs))
         future = asyncio.wrap_future(work)
         try:
@@ -29,6 +31,7 @@ class WorkerThreads:
             # No caller is left to receive the error.
             future.add_done_callback(lambda done: done.cancelled() or done.exception())
             if not work.cancel():
+                interruption.trigger()
                 await asyncio.wait([future])
             raise
 

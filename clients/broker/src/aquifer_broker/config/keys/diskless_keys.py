@@ -10,7 +10,7 @@ from aquifer_core.config.kinds import boolean, positive_long, string_list
 PUTS_PER_SECOND: Final = "diskless.wal.puts.per.second"
 MAX_PUTS_PER_SECOND: Final = "diskless.wal.max.puts.per.second"
 DEFAULT_CAP_PER_S: Final = 25.0
-DEFAULT_SINGLE_REQUEST_CAP_PER_S: Final = 50.0
+DEFAULT_HIGHER_CAP_PER_S: Final = 50.0
 """Kafka Connect may need 2,048 requests, one at a time, within a transaction timeout of 60 s."""
 
 DISKLESS_DEFINITIONS: Final = (
@@ -36,7 +36,7 @@ DISKLESS_DEFINITIONS: Final = (
         None,
         "Maximum uploads per second of WAL files that are not full, when producers fall behind."
         f" Defaults to `{PUTS_PER_SECOND}` if that is set, and otherwise to {DEFAULT_CAP_PER_S:g},"
-        f" or {DEFAULT_SINGLE_REQUEST_CAP_PER_S:g} for a producer with one request in flight.",
+        f" or {DEFAULT_HIGHER_CAP_PER_S:g} for a producer with one request in flight, or with a request for each of very many partitions.",
         validator=between(1, 1000),
         dynamic=True,
     ),

@@ -182,8 +182,9 @@ class DisklessWrites:
     def _begin(self, body: ProduceRequest, version: int) -> WriteRequest:
         # As in Kafka, the request's timeout applies to acks=all only.
         timeout_s = millis(body.timeout) / 1000 if body.acks == -1 else _DEFAULT_TIMEOUT_S
+        client = self._client
         return WriteRequest(
-            connection=self._client,
+            connection=client,
             options=ProduceOptions(
                 body.acks == -1,
                 version,
@@ -194,7 +195,8 @@ class DisklessWrites:
             deadline_s=asyncio.get_running_loop().time() + min(timeout_s, _MAX_TIMEOUT_S),
             span=produce_span(self._span),
             # Closing the connection is the only way to notify a producer with acks=0.
-            on_failure=self._client.leave if body.acks == 0 else None,
+            on_failure=client.leave if body.acks == 0 else None,
+            has_left=None if body.acks == 0 else lambda: client.gone,
             # A transaction's partitions are added to it during the upload.
             is_arriving=body.transactional_id is None,
         )

@@ -10,6 +10,7 @@ from aquifer_rpc.process.silent_peers import FailedAddresses, end_when_silent
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import ConnectTimeoutError, NameResolutionError
 
+from aquifer_storage.adapters.interruption import CURRENT
 from aquifer_storage.adapters.s3.trusted_cas import TrustedCas
 
 _PIECE_BYTES: Final = 256 * 1024
@@ -22,6 +23,11 @@ def connection_attempts(records: Iterable[Any], timeout_s: float) -> list[tuple[
     """Returns the addresses from `getaddrinfo` in the order to try them, each with its timeout. Only the last has the full one."""
     *others, last = FAILED_ADDRESSES.ordered(address[:2] for *_, address in records)
     return [*((address, min(timeout_s, _NEXT_ADDRESS_S)) for address in others), (last, timeout_s)]
+
+
+def _end_request() -> None:
+    if (interruption := CURRENT.get()) is not None:
+        interruption.end_request()
 
 
 class _SendsInPieces(HTTPConnection):
@@ -57,19 +63,28 @@ class _SendsInPieces(HTTPConnection):
 
     def getresponse(self) -> Any:
         """Waits for a response. From then on, the connection also ends if sent data is not acknowledged."""
-        response = super().getresponse()
+        try:
+            response = super().getresponse()
+        finally:
+            _end_request()
         if self._is_new:
             self._is_new = False
             end_when_silent(self.sock)
         return response
 
+    def close(self) -> None:
+        _end_request()
+        super().close()
+
     def send(self, data: Any) -> None:
-        """Send bytes in pieces."""
+        """Send bytes in pieces, until the caller is cancelled."""
         if self.sock is None:
             self.connect()
         self.sock.settimeout(self.send_timeout_s)
         with memoryview(data).cast("B") as view:
             for start in range(0, len(view), _PIECE_BYTES):
+                if (interruption := CURRENT.get()) is not None:
+                    interruption.before_sending(self.sock)
                 super().send(view[start : start + _PIECE_BYTES])
 
 

@@ -23,6 +23,7 @@ from urllib.parse import SplitResult
 
 from aquifer_rpc.process.silent_peers import end_when_silent
 
+from aquifer_storage.adapters.interruption import discard_unsent
 from aquifer_storage.adapters.s3.client import S3Options, trusted_cas
 from aquifer_storage.adapters.s3.connections import FAILED_ADDRESSES, connection_attempts
 from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
@@ -108,6 +109,8 @@ class DirectRequests:
             if is_reusable:
                 self._idle.append(connection)
             else:
+                if not writer.is_closing():
+                    discard_unsent(writer.get_extra_info("socket"))
                 writer.transport.abort()
         return Response(head, body)
 

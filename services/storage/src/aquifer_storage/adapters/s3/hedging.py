@@ -53,15 +53,16 @@ class Hedger:
         self,
         request: Callable[[ResponseTimer], Coroutine[None, None, T]],
         discard: Callable[[T], None] = lambda _: None,
+        may_hedge: Callable[[], bool] = lambda: True,
     ) -> T:
-        """Run an idempotent request once or twice; `discard` releases an unused result."""
+        """Run an idempotent request once or twice; `discard` releases an unused result. A late request asks `may_hedge` until that agrees."""
         self._tokens = min(self._tokens + self._ratio, _MAX_TOKENS)
         timer = ResponseTimer()
         if self._tokens < 1:
             return await self._timed(request, timer)
         tasks = [asyncio.create_task(self._timed(request, timer))]
         try:
-            if await self._is_late(tasks[0], timer) and self._tokens >= 1:
+            if await self._is_late(tasks[0], timer, may_hedge) and self._tokens >= 1:
                 self._tokens -= 1
                 trace.get_current_span().add_event(self._EVENT)
                 tasks.append(asyncio.create_task(self._timed(request, ResponseTimer())))
@@ -74,7 +75,7 @@ class Hedger:
                 if not tasks or not isinstance(first.exception(), RemoteStorageUnavailableError):
                     return first.result()
         finally:
-            # Not awaited: a cancelled request keeps its thread until the response or its timeout.
+            # Not awaited: a cancelled read keeps its thread until the response or its timeout.
             for task in tasks:
                 task.cancel()
                 self._losers.add(task)
@@ -97,13 +98,15 @@ class Hedger:
         quantile = self._latency_s.quantile
         return max(MIN_DELAY_S, 2 * quantile(0.5), quantile(0.95))
 
-    async def _is_late[T](self, task: asyncio.Task[T], timer: ResponseTimer) -> bool:
+    async def _is_late[T](
+        self, task: asyncio.Task[T], timer: ResponseTimer, may_hedge: Callable[[], bool]
+    ) -> bool:
         delay_s = self._delay_s()
         while not task.done() and timer.latency_s is None:
             left_s = delay_s - timer.waited_s
-            if left_s <= 0:
+            if left_s <= 0 and may_hedge():
                 return True
-            await asyncio.wait([task], timeout=left_s)
+            await asyncio.wait([task], timeout=left_s if left_s > 0 else delay_s / 4)
         return False
 
     def _drop[T](self, discard: Callable[[T], None], task: asyncio.Task[T]) -> None:

@@ -14,6 +14,7 @@ from minio.credentials.credentials import Credentials
 from minio.datatypes import Object
 
 from aquifer_storage.adapters.http_store import HttpObjectStore
+from aquifer_storage.adapters.interruption import MAY_ARRIVE_LATE
 from aquifer_storage.adapters.long_keys import join_key, split_key
 from aquifer_storage.adapters.s3.client import PAGE_OBJECTS, S3Client, S3Options, modified_ms
 from aquifer_storage.adapters.s3.direct_requests import DirectRequests, UnusualResponseError
@@ -65,16 +66,27 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
         """Write an object unless it exists. A small one is first tried with a direct request."""
-        if len(data) > _DIRECT_BYTES:
-            return await self._create(key, data, sha256)
-        # As with a thread, a cancelled caller must not clean up before the write has ended.
-        direct = self._writes.start(self._try_directly(key, bytes(data)))
+        sending = self._try_directly if MAY_ARRIVE_LATE.get() else self._try_to_the_end
         try:
-            written = await shielded(direct)
+            if (
+                len(data) <= _DIRECT_BYTES
+                and (written := await sending(key, bytes(data))) is not None
+            ):
+                return written
+        except UnusualResponseError as error:
+            logger.debug("direct_write_repeated", key=key, error=str(error))
+            written = await self._create(key, data, sha256)
+            return Written.YES if not written and await self._holds(key, data) else written
+        return await self._create(key, data, sha256)
+
+    async def _try_to_the_end(self, key: str, data: bytes) -> Written | None:
+        """As with a thread, a cancelled caller must not clean up before the write has ended."""
+        direct = self._writes.start(self._try_directly(key, data))
+        try:
+            return await shielded(direct)
         except asyncio.CancelledError:
             await asyncio.gather(direct, return_exceptions=True)
             raise
-        return await self._create(key, data, sha256) if written is None else written
 
     async def _create(self, key: str, data: Buffer, sha256: str | None = None) -> Written:
         """Without conditional writes, check first."""
@@ -98,7 +110,11 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         self._direct.close()
 
     async def _try_directly(self, key: str, data: bytes) -> Written | None:
-        """Returns None if nothing was sent. Unless the store confirms the write, it is repeated in the usual way."""
+        """Returns None if nothing was sent.
+
+        Raises:
+            UnusualResponseError: The store has not confirmed the write, so it must be repeated in the usual way.
+        """
         creation = self._client.direct_creation(data) if data and self._knows_conditions else None
         if creation is None or not (credentials := self._direct_credentials("put_object", key)):
             return None
@@ -109,15 +125,12 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
                     signed = self._client.signed("PUT", key, credentials, headers, data)
                     response = await self._direct.send(*signed)
                     record.sent(len(data))
-            if all(response.header(name) == value for name, value in confirming.items()):
-                return Written.CONFIRMED
-            self._direct.pause()
         except PreconditionFailedByStoreError:
             return Written.NOT
-        except UnusualResponseError as error:
-            logger.debug("direct_write_repeated", key=key, error=str(error))
-        written = await self._create(key, data)
-        return Written.YES if not written and await self._holds(key, data) else written
+        if any(response.header(name) != value for name, value in confirming.items()):
+            self._direct.pause()
+            raise UnusualResponseError("the response does not confirm the write")
+        return Written.CONFIRMED
 
     def _direct_credentials(self, operation: str, key: str) -> Credentials | None:
         """Returns the credentials for a direct request, or None if it should take the usual way."""

@@ -9,6 +9,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFile
 from aquifer_core.concurrency.loading_cache import LoadingCache
+from aquifer_core.concurrency.transfers import SMALL_BYTES
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,
@@ -18,6 +19,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.runtime.limits import WeightedSemaphore
 from cachetools import LRUCache
 
 from aquifer_storage.domain.concurrency.cpu_threads import CpuThreads
@@ -83,7 +85,8 @@ class WalFiles:
         self._outlines: LRUCache[WalAddress, Outline] = LRUCache(
             _OUTLINES_BYTES, lambda outline: min(outline.memory_bytes, _OUTLINES_BYTES)
         )
-        self._uploads = asyncio.Semaphore(max_transfers)
+        self._small_uploads = WeightedSemaphore(max_transfers)
+        self._large_uploads = WeightedSemaphore(max_transfers)
         self._downloads = asyncio.Semaphore(max_transfers)
         # Separate from the threads of segment copies, which would delay acknowledgements.
         self._threads = CpuThreads()
@@ -96,19 +99,23 @@ class WalFiles:
     ) -> None:
         """Stores `data` as sections of the given sizes. Idempotent.
 
+        Brokers take turns, and a small file does not wait for large ones.
+
         Raises:
             InvalidRequestError: The sizes are invalid, or the file exists with other content.
         """
         key, identity = self._keys.of(address), str(address)
         _check_sections(sizes)
         await self._require_identity()
-        async with self._uploads:
+        size_bytes = sum(size for _, size in sizes)
+        uploads = self._small_uploads if size_bytes <= SMALL_BYTES else self._large_uploads
+        async with uploads.hold(key=address.file.broker_id):
             sections = await _receive(sizes, data)
             encryption = None
             if self._ring is not None:
                 data_key = secrets.token_bytes(DATA_KEY_BYTES)
                 encryption = await self._ring.wrap(data_key), cipher_for(identity, data_key)
-            if encryption is None and sum(size for _, size in sizes) <= _INLINE_BYTES:
+            if encryption is None and size_bytes <= _INLINE_BYTES:
                 stored = encode(identity, sections)
             else:
                 stored = await self._threads.run(encode, identity, sections, encryption)
