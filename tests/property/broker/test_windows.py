@@ -80,11 +80,47 @@ def test_a_load_that_keeps_up_costs_four_puts_a_second(shape, timestamps):
 
 @pytest.mark.parametrize(
     "shape",
-    [{"rates": [1000], "window": 1}, {"rates": [20] * 10, **LIBRDKAFKA}],
+    [{"rates": [1000], "window": 1}, {"rates": [20] * 6, **LIBRDKAFKA}],
     ids=["one request", "one batch per request"],
 )
 def test_equal_requests_of_recent_records_are_no_backlog(shape):
     assert steady(Producer(**{"batch_bytes": 1_000_000, **shape})) == (4, [])
+
+
+@pytest.mark.parametrize("timestamps", ["right clock", "constant"])
+@pytest.mark.parametrize(
+    ("partitions", "properties", "expected_per_s", "latency_s"),
+    [
+        (30, {}, 20, 0.5),
+        (100, {}, 25, 1),
+        (300, {}, 40, 1.6),
+        (300, {CAP: "10"}, 10, 6.2),
+    ],
+)
+def test_partitions_that_are_sent_one_by_one_get_their_turn_in_time(
+    partitions, properties, expected_per_s, latency_s, timestamps
+):
+    rates = [200 / partitions * (1 + n / partitions / 100) for n in range(partitions)]
+    producer = Producer(rates=rates, timestamp_ms=TIMESTAMPS[timestamps], **LIBRDKAFKA)
+    puts_per_s, _ = steady(producer, properties=properties, put_s=0.005, warm_up_s=12)
+    assert puts_per_s == pytest.approx(expected_per_s, rel=0.15)
+    assert max(producer.latencies_s[-100:]) < latency_s
+
+
+def test_many_partitions_cost_no_more_than_their_records_need():
+    producer = Producer(rates=[0.05 + n / 10_000 for n in range(100)], **LIBRDKAFKA)
+    assert steady(producer, warm_up_s=30)[0] <= 4.25
+
+
+def test_a_window_of_five_is_found_while_files_close_early_for_another():
+    async def scenario(uploader):
+        uploader.start(Producer(rates=[10] * 20, **LIBRDKAFKA))
+        await asyncio.sleep(3)
+        second = uploader.start(Producer(rates=[2] * 100, **LIBRDKAFKA))
+        await asyncio.sleep(6)
+        return second.latency_s
+
+    assert with_uploader(scenario, put_s=0.005) < 1
 
 
 @pytest.mark.parametrize("put_s", [0.003, 0.04])

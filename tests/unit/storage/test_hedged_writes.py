@@ -1,10 +1,12 @@
 """A late write is sent again, within a budget that jitter cannot use up."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from aquifer_storage.adapters.hedged_writes import HedgedWrites
 from aquifer_storage.domain.ports import Written
+from fixtures.polling import eventually
 
 
 class Store:
@@ -53,3 +55,29 @@ async def test_a_large_write_is_not_compared_with_small_ones():
     await writes.create("large", bytes(8 << 20))
     await writes.close()
     assert store.requests == 1
+
+
+@pytest.mark.parametrize(("is_overtaken", "hedges"), [(False, 1), (True, 4)])
+async def test_large_writes_that_share_a_slow_link_are_not_all_sent_again(is_overtaken, hedges):
+    """While none ends, the oldest finds out whether they have stalled."""
+    data, keys, released = bytes(1 << 20), [], asyncio.Event()
+
+    async def create(key, _data):
+        keys.append(key)
+        if key != "quick":
+            await released.wait()
+        return Written.YES
+
+    writes = HedgedWrites(SimpleNamespace(create=create), 1)
+    for _ in range(10):
+        await writes.create("quick", data)
+    slow = asyncio.gather(*(writes.create(key, data) for key in "abcd"))
+    await eventually(lambda: keys.count("a") == 2)
+    await asyncio.sleep(0.1)
+    if is_overtaken:
+        await writes.create("quick", data)
+        await eventually(lambda: all(keys.count(key) == 2 for key in "abcd"))
+    released.set()
+    await slow
+    await writes.close()
+    assert len(keys) - keys.count("quick") == 4 + hedges

@@ -115,7 +115,9 @@ class WalUploads:
             now_s = self._now_s()
             self.pace.note_waiting(upload, now_s)
             is_slow = now_s - upload.started_s >= SLOW_S or self.pace.slow_s(now_s)
-            is_due = is_slow and now_s - self.pace.small_stored_s >= max(_PROBE_EVERY_S, self.pace.horizon_s)
+            is_due = is_slow and now_s - self.pace.small_stored_s >= max(
+                _PROBE_EVERY_S, self.pace.horizon_s
+            )
             if is_due and (self._probing is None or self._probing.done()):
                 self._probing = self._tasks.start(self._put_probe(timeout_s))
             await asyncio.sleep(SLOW_S / 2)

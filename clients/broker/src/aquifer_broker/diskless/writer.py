@@ -355,11 +355,16 @@ class WalWriter:
         is_limited = self._loop.time() - self.buffer.limited_s < 2 * pace.horizon_s
         return min(self._file_bytes, pace.file_bytes) if is_limited else self._file_bytes
 
-    async def _await_room(self, room: Room, writes: Sequence[Write], request: WriteRequest) -> Room | CommitResult:
+    async def _await_room(
+        self, room: Room, writes: Sequence[Write], request: WriteRequest
+    ) -> Room | CommitResult:
         self.review_soon()
         try:
             room = await self.buffer.acquire(
-                room, request.connection, request.deadline_s, is_awaited=request.has_left is not None
+                room,
+                request.connection,
+                request.deadline_s,
+                is_awaited=request.has_left is not None,
             )
         except UnavailableError as error:
             return CommitResult(ErrorCode.kafka_storage_error, error.message)

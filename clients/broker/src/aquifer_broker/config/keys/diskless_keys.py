@@ -50,7 +50,7 @@ DISKLESS_DEFINITIONS: Final = (
     positive_long(
         "diskless.wal.buffer.bytes",
         64 << 20,
-        "Memory for batches until they are uploaded; producers wait when it is full. Leader-based and coordinated topics each get this much.",
+        "Memory for batches until they are uploaded; producers wait when it is full, or earlier if the store is slow. Leader-based and coordinated topics each get this much.",
     ),
     positive_long(
         "diskless.cache.bytes",
