@@ -5,6 +5,7 @@ import copy
 import time
 import uuid
 from collections import Counter
+from contextlib import ExitStack
 from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
@@ -12,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 from aquifer_broker.cluster.topic_kind import Sequencer
 from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless.buffer import Room
 from aquifer_broker.diskless.coordinated import committer
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.coordinated_markers import Journal
@@ -366,8 +368,9 @@ async def test_only_a_transaction_without_a_coordinator_hangs_and_kafkas_tool_ab
 async def test_the_buffer_gauge_counts_both_kinds_of_topics(cluster, monkeypatch):
     values, services = [], cluster.any.services
     monkeypatch.setattr(telemetry, "BUFFER_BYTES", SimpleNamespace(set=values.append))
-    async with (
-        services.wal_writers[Sequencer.LEADER].buffer.hold(1000),
-        services.wal_writers[Sequencer.BATCH_COORDINATOR].buffer.hold(20),
-    ):
+    with ExitStack() as held:
+        for kind, size_bytes in ((Sequencer.LEADER, 1000), (Sequencer.BATCH_COORDINATOR, 20)):
+            buffer, room = services.wal_writers[kind].buffer, Room(size_bytes, 0)
+            assert buffer.try_acquire(room)
+            held.callback(buffer.give_back, room)
         await eventually(lambda: 1020 in values)
