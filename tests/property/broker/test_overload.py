@@ -8,7 +8,7 @@ from aquifer_broker.diskless.writer import WriteRequest
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.batches.records import Record, encode_batch
 from fixtures.broker.producer_models import now_s
-from fixtures.broker.slow_stores import PARTITION, Load, SlowStore, measure, on_store
+from fixtures.storage.slow_stores import PARTITION, Load, SlowStore, measure, on_store
 from kio.schema.errors import ErrorCode
 
 LINK_BYTES_PER_S = 3e6

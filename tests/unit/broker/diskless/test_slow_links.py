@@ -11,7 +11,7 @@ from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection
 from aquifer_core.errors import UnavailableError
 from fixtures.broker.producer_models import now_s
-from fixtures.broker.slow_stores import PARTITION
+from fixtures.storage.slow_stores import PARTITION
 from fixtures.virtual_loop import run_virtually
 
 FILE = WalFileId(1, 1, 1, 1)

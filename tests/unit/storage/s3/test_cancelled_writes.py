@@ -46,8 +46,7 @@ async def linked():
         # As after a first write, so that small ones are direct.
         store._client._proved_crc32c = True
         try:
-            async with asyncio.timeout(60):
-                yield store, link
+            yield store, link
         finally:
             if link.connection is not None:
                 link.connection.close()
@@ -73,6 +72,8 @@ async def test_any_write_stops_between_two_pieces(linked):
     writing = asyncio.create_task(store.put("key", bytes(32 << 20)))
     await link.accept()
     writing.cancel()
+    # Its thread may be waiting for room for one more piece.
+    await asyncio.wait([writing], timeout=0.1)
     await link.receive()
     await asyncio.wait([writing])
     assert writing.cancelled()
