@@ -35,13 +35,7 @@ class Cluster:
         )
 
     async def findings(self):
-        document = (await self.command.run("status", "--json")).document
-        found = document["findings"]
-            [
-                (r["service"], *(round(x, 2) for x in r["load"].values()))
-                for r in document["replicas"]
-            ]
-        )
+        found = (await self.command.run("status", "--json")).document["findings"]
         # The first has the last minute's load, and the second is about the tests' PostgreSQL.
         return [
             each
@@ -84,8 +78,6 @@ class Cluster:
             }
             await asyncio.wait([offered], timeout=5)
         times_s, errors = offered.result()
-            f"{len(times_s) / SECONDS:.0f} a second; errors: {errors}; MB: {peak_mb}; {Counter(f['cause'] for f in findings)}"
-        )
         assert len(times_s) > errors.total(), errors
         assert max(peak_mb.values()) < MOST_MB, peak_mb
         assert {finding["code"] for finding in findings} <= {"bottleneck"}, findings
