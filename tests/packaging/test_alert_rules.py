@@ -83,6 +83,12 @@ CASES = [
             ("AquiferFinding", "peer_unreachable", "error"),
         )
     ),
+    (
+        "AquiferBottleneck",
+        {
+            'aquifer_health_findings{aquifer_finding_code="bottleneck",aquifer_finding_severity="warning"}': "0x30 1x10"
+        },
+    ),
     ("AquiferShardsUnserved", {"aquifer_cluster_shards_unserved": "0x35 1x5"}),
     ("AquiferCoordinatorBusy", {LOAD % (1, "a"): "0.3x40"}),
     ("AquiferShardBusy", {LOAD % (0, "a"): "0.8x40"}),

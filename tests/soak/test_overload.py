@@ -171,7 +171,7 @@ async def test_status_names_a_saturated_broker(cluster):
 
 
 async def test_status_names_a_narrow_link_to_the_store(cluster):
-    cluster.store.limit(1 << 20)
+    cluster.store.limit(256 << 10)
     assert await cluster.overload(clients.large_batches, 300) == {"object store"}
     cluster.store.limit(None)
     await cluster.assert_recovers()

@@ -95,6 +95,6 @@ def test_a_wait_counts_once_it_is_usual_and_soon_after_its_end_no_longer(clock):
         clock.now_s += 1
         waits.note(wait_s)
         medians.append(waits.median_s())
-    assert (medians[0], medians[19], medians[29], medians[33]) == (0, 0.1, 2, 0.1)
+    assert (medians[6], medians[19], medians[29], medians[33]) == (0, 0.1, 2, 0.1)
     clock.now_s += 6
     assert not waits.median_s()

@@ -175,7 +175,7 @@ class WalWriter:
     Attributes:
         policy: Says when the open file is due.
         is_expected: Whether a connection that wrote to the file that closed at a time is about to write again.
-        waits: The time from closing a file to the end of its upload, whether that succeeds or not.
+        waits: The time that batches wait for the store, until their upload succeeds or fails.
     """
 
     def __init__(
@@ -471,7 +471,7 @@ class WalWriter:
                 file_id = await self._uploads.put(file_id, sections, _PUT_TIMEOUT_S, running)
             finally:
                 file.upload = None
-                self.waits.note(self._loop.time() - started_s)
+                self.waits.note(self.buffer.store_wait_s + self._loop.time() - started_s)
         position, file.stored_s = 0, self._loop.time()
         for _, writes in groups:
             for write in writes:

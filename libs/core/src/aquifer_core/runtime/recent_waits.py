@@ -23,9 +23,13 @@ class RecentWaits:
             self._samples.append((now_s, wait_s))
 
     def median_s(self) -> float:
-        """Returns the median of the last 15 s, or that of the last 5 s if that is lower. It is 0 if there were too few waits to tell."""
+        """Returns the median of the last 15 s, or that of the last 5 s if that is lower. It is 0 for a few waits or a short burst."""
         longer, shorter = self._since(WINDOW_S), self._since(WINDOW_S / 3)
-        if len(longer) < _MIN_SAMPLES or not shorter:
+        if (
+            len(longer) < _MIN_SAMPLES
+            or not shorter
+            or len(self._since(WINDOW_S / 2)) == len(longer)
+        ):
             return 0.0
         return min(statistics.median(longer), statistics.median(shorter))
 

@@ -104,7 +104,7 @@ class ProcessLoad(_message.Message):
     busy: _builtins.float
     """The share of the time in which its event loop had work, from 0 to 1."""
     store_wait_s: _builtins.float
-    """A broker's wait from closing a WAL file to the end of its upload."""
+    """A broker's wait for the upload of a WAL file, including that for its turn."""
     metadata_wait_s: _builtins.float
     """A broker's wait for a batched write to the metadata service."""
     database_wait_s: _builtins.float
