@@ -1,7 +1,7 @@
 """The broker's copy of the stored quotas. It stays in force while metadata is unavailable."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Final
@@ -15,6 +15,7 @@ from aquifer_core.cluster_metadata.quotas import (
 )
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
@@ -23,6 +24,7 @@ from aquifer_broker.quotas.rate import QuotaWindows
 
 _POLL_S: Final = 10.0
 _READ_WAIT_S: Final = 2.0
+_SYNCED_TOGETHER: Final = 10_000
 
 
 class QuotaCache:
@@ -34,7 +36,9 @@ class QuotaCache:
         self._store = store
         self._quotas: Mapping[QuotaKey, float] = {}
         self._version: int | None = None
-        self._syncing = asyncio.Lock()
+        self._syncs: RequestBatcher[None, None] = RequestBatcher(
+            self._sync, most_together=_SYNCED_TOGETHER
+        )
 
     async def start(self, starting: AsyncExitStack, view: ClusterView) -> None:
         """Loads the quotas and follows them until `starting` closes. A broker starts even if they cannot be read yet."""
@@ -69,8 +73,12 @@ class QuotaCache:
                 await self._refresh()
 
     async def _refresh(self) -> None:
-        async with self._syncing:
-            if (state := await self._store.sync_quotas(self._version)) is not None:
-                self._version, self._quotas = state.version, state.quotas
-                self.produce.update(state.quotas)
-                self.fetch.update(state.quotas)
+        """Concurrent callers share a call that starts after they have asked."""
+        await self._syncs.answer(None)
+
+    async def _sync(self, callers: Sequence[None]) -> Sequence[None]:
+        if (state := await self._store.sync_quotas(self._version)) is not None:
+            self._version, self._quotas = state.version, state.quotas
+            self.produce.update(state.quotas)
+            self.fetch.update(state.quotas)
+        return callers

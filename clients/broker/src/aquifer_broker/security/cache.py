@@ -10,6 +10,7 @@ import structlog
 from aquifer_core.cluster_metadata import access
 from aquifer_core.cluster_metadata.acl_index import AclIndex
 from aquifer_core.errors import AquiferError, DeadlineExceededError, UnavailableError
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.process.paths import exists
 
 from aquifer_broker.cluster.view import ClusterView
@@ -21,6 +22,7 @@ logger = structlog.get_logger(__name__)
 _CHECKPOINT: Final = "access-control-checkpoint"
 _POLL_S: Final = 10.0
 _READ_WAIT_S: Final = 2.0
+_SYNCED_TOGETHER: Final = 10_000
 
 
 class AccessCache:
@@ -37,7 +39,9 @@ class AccessCache:
         self._checkpoints = [log_dir / _CHECKPOINT for log_dir in log_dirs]
         self._allow_by_default = allow_by_default
         self._is_loaded = False
-        self._syncing = asyncio.Lock()
+        self._syncs: RequestBatcher[None, None] = RequestBatcher(
+            self._sync, most_together=_SYNCED_TOGETHER
+        )
         self.store: access.AccessStore
 
     def verifier(self, name: str, mechanism: str) -> access.ScramCredential | None:
@@ -75,13 +79,16 @@ class AccessCache:
             await self.refresh()
 
     async def refresh(self) -> access.AccessState:
-        """Brings the cache up to date."""
-        async with self._syncing:
-            seen = self.state.version if self._is_loaded else await on_disk(self._read_version)
-            if (state := await self.store.sync(seen, cached=self._is_loaded)) is not None:
-                await self._adopt(state)
-                await on_disk(self._write_version, state.version)
-            return self.state
+        """Brings the cache up to date. Concurrent callers share a call that starts after they have asked."""
+        await self._syncs.answer(None)
+        return self.state
+
+    async def _sync(self, callers: Sequence[None]) -> Sequence[None]:
+        seen = self.state.version if self._is_loaded else await on_disk(self._read_version)
+        if (state := await self.store.sync(seen, cached=self._is_loaded)) is not None:
+            await self._adopt(state)
+            await on_disk(self._write_version, state.version)
+        return callers
 
     async def _adopt(self, state: access.AccessState) -> None:
         if state.suspended:

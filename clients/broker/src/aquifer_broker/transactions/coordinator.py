@@ -2,7 +2,7 @@
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -22,6 +22,7 @@ from aquifer_core.errors import AquiferError, ConcurrentUpdateError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.backoff import Backoff
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.process.supervised import SupervisedLoop
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
@@ -40,6 +41,7 @@ logger = structlog.get_logger(__name__)
 MAX_ID_BYTES: Final = TRANSACTIONAL_ID.most
 # An id weighs 1, and 1 more for every few partitions that it has or remembers.
 _CACHE_WEIGHT: Final = 100_000
+_LISTED_TOGETHER: Final = 10_000
 _COMPLETION_WAIT_S: Final = 1.0
 _STORE_COMPLETION_S: Final = 0.2
 _MARKER_BACKOFF: Final = Backoff.between(0.02, 1.0)
@@ -89,6 +91,9 @@ class TransactionCoordinator:
         self._is_exposed = False
         self._secured: dict[str, asyncio.Event] = {}
         self._unstored: dict[str, Transaction] = {}
+        self._listings: RequestBatcher[None, Sequence[Transaction]] = RequestBatcher(
+            self._list, most_together=_LISTED_TOGETHER
+        )
         self.completions = SupervisedLoop(
             "transaction completions", self._store_completions, interval_s=60, backoff_max_s=1
         )
@@ -205,13 +210,17 @@ class TransactionCoordinator:
             raise TransactionError(ErrorCode.transactional_id_not_found)
         return self._latest(stored)
 
-    async def describe_all(self) -> list[Transaction]:
-        """The states of all ids that this broker coordinates, without their partitions."""
+    async def describe_all(self) -> Sequence[Transaction]:
+        """The states of all ids that this broker coordinates, without their partitions. Concurrent callers share a scan."""
         with coordinator_errors():
-            return [
-                replace(self._latest(state), partitions=frozenset(), last_ended=b"")
-                async for state in self._scan(unfinished_only=False)
-            ]
+            return await self._listings.answer(None)
+
+    async def _list(self, callers: Sequence[None]) -> list[Sequence[Transaction]]:
+        states = [
+            replace(self._latest(state), partitions=frozenset(), last_ended=b"")
+            async for state in self._scan(unfinished_only=False)
+        ]
+        return [states] * len(callers)
 
     async def sweep(self) -> None:
         """Aborts overdue transactions, takes prepared ones over, and stores completions."""

@@ -2,6 +2,7 @@
 
 import functools
 import time
+from collections.abc import Sequence
 from typing import Any, Final
 
 from aquifer_core.bounds.coordination import REGEX_MATCHING
@@ -135,7 +136,7 @@ class ListTransactionsHandler(ApiHandler):
         }
 
 
-async def _matching(call: Call, pattern: Any, states: list[Transaction]) -> list[Transaction]:
+async def _matching(call: Call, pattern: Any, states: Sequence[Transaction]) -> list[Transaction]:
     """The transactions whose whole id matches. One match can use up a slice, so each is followed by a pause."""
     found, used_s = [], 0.0
     for state in states:

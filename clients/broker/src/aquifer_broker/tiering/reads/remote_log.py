@@ -23,6 +23,7 @@ from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.producers.outcomes import distinct_transactions
 from aquifer_core.segment import IsolationLevel
+from aquifer_rpc.client.call_limit import CallLimit
 from cachetools import LRUCache
 
 from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
@@ -44,12 +45,18 @@ _FIND_LOSS_DEADLINE_S: Final = 2.0
 # The least that is read after an empty batch, so that a small fetch does not pass them one at a time.
 _SCAN_BYTES: Final = 64 * 1024
 _REMEMBERED_SCANS: Final = 4096
+_MAX_SEARCHES: Final = 64
+_MAX_LISTINGS: Final = 16
+_MAX_START_WRITES: Final = 64
+_MAX_WAIT_S: Final = 30.0
 
 
 class TieredRemoteLog:
     """Implements `handlers.remote_log.RemoteLog`.
 
     Only searches by time and DeleteRecords need `metadata`, and only transactional records need `outcomes`. A read replica has no `announcer`.
+
+    Searches, listings and writes of log starts each have a limit that all requests share.
     """
 
     def __init__(
@@ -68,6 +75,9 @@ class TieredRemoteLog:
         self._stall_detector = stall_detector
         self._metadata = metadata
         self._outcomes = outcomes
+        self._searches = CallLimit(_MAX_SEARCHES, max_wait_s=_MAX_WAIT_S)
+        self._listings = CallLimit(_MAX_LISTINGS, max_wait_s=_MAX_WAIT_S)
+        self._start_writes = CallLimit(_MAX_START_WRITES, max_wait_s=_MAX_WAIT_S)
         # The last empty batch passed from a leader epoch's offset. The retry of an expired fetch resumes there.
         self._passed: LRUCache[tuple[TopicIdPartition, int, int, FetchIsolation], RecordBatch] = (
             LRUCache(_REMEMBERED_SCANS)
@@ -214,6 +224,10 @@ class TieredRemoteLog:
 
         Retries if segments left the local log during the lookup, since neither search would cover them.
         """
+        async with self._searches:
+            return await self._search(log, timestamp_ms)
+
+    async def _search(self, log: Log, timestamp_ms: int) -> TimestampAndOffset | None:
         while True:
             local_log_start_offset = log.local_log_start_offset
             try:
@@ -245,7 +259,8 @@ class TieredRemoteLog:
 
     async def max_timestamps(self, log: Log) -> Sequence[int]:
         assert self._metadata is not None
-        remote = await find_remote_part(self._metadata, log.topic_id_partition)
+        async with self._listings:
+            remote = await find_remote_part(self._metadata, log.topic_id_partition)
         timestamps = {
             segment.max_timestamp_ms
             for segment in remote.finished
@@ -257,9 +272,10 @@ class TieredRemoteLog:
     async def record_log_start(self, log: Log, leader_epoch: int) -> None:
         """Returns once the segments' metadata has the log's start."""
         if self._metadata is not None and log.log_start_offset:
-            await self._metadata.update_earliest_log_offset(
-                log.topic_id_partition, log.log_start_offset, leader_epoch
-            )
+            async with self._start_writes:
+                await self._metadata.update_earliest_log_offset(
+                    log.topic_id_partition, log.log_start_offset, leader_epoch
+                )
 
     def log_start_raised(self, log: Log, leader_epoch: int) -> None:
         """Schedules the remote cleanup after DeleteRecords has moved the log start, and does not wait for it."""
