@@ -584,4 +584,13 @@ BUGS = (
         rule=5,
         scenario="stateless/promoted+promoted+promoted/cut_source_power,-,write_to_source",
     ),
+    Bug(
+        name="untiered-topic-keeps-wal-files",
+        description="After a rebuild, erasing a leader-based topic that has no segment leaves its WAL files in the bucket.",
+        module="aquifer_metadata.adapters.postgres.trash.store",
+        old="if row.is_tiered or row.restored_from else 0",
+        new="if row.restored_from else 0",
+        rule=4,
+        scenario="disks/leader_based/delete_topic,lose_region,empty_trash",
+    ),
 )

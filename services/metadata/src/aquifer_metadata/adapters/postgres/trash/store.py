@@ -266,8 +266,9 @@ class SqlTrashStore:
             for row in gone:
                 # A rebuild or a restore may have recorded segments since the deletion, and an interrupted restore may have stored
                 # some without recording them. The marks prove to a scrub and a rebuild that those are unwanted.
-                if row.partitions and (row.is_remote or row.restored_from):
-                    count = row.partitions if row.restored_from else 0
+                # They also release the WAL files of partitions without a segment, of which a rebuild has no rows.
+                count = row.partitions if row.is_tiered or row.restored_from else 0
+                if count or (row.partitions and row.is_remote):
                     await mark(row.topic_id, row.name, partitions=count)
             if unrecorded := {row.topic_id for row in gone if row.restored_from}:
                 # No row proves that those segments are gone, so these topics are never forgotten.
