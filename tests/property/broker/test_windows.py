@@ -80,7 +80,7 @@ def test_a_load_that_keeps_up_costs_four_puts_a_second(shape, timestamps):
 
 @pytest.mark.parametrize(
     "shape",
-    [{"rates": [1000], "window": 1}, {"rates": [20] * 6, **LIBRDKAFKA}],
+    [{"rates": [1000], "window": 1}, {"rates": [20] * 5, **LIBRDKAFKA}],
     ids=["one request", "one batch per request"],
 )
 def test_equal_requests_of_recent_records_are_no_backlog(shape):
@@ -91,8 +91,9 @@ def test_equal_requests_of_recent_records_are_no_backlog(shape):
 @pytest.mark.parametrize(
     ("partitions", "properties", "expected_per_s", "latency_s"),
     [
-        (30, {}, 20, 0.5),
-        (100, {}, 25, 1),
+        (10, {}, 10, 0.5),
+        (30, {}, 30, 0.4),
+        (100, {}, 40, 0.7),
         (300, {}, 40, 1.6),
         (300, {CAP: "10"}, 10, 6.2),
     ],
@@ -107,6 +108,18 @@ def test_partitions_that_are_sent_one_by_one_get_their_turn_in_time(
     assert max(producer.latencies_s[-100:]) < latency_s
 
 
+def test_the_pace_for_partitions_that_take_turns_is_uneven():
+    """At an even one, librdkafka can skip the same partitions in every round."""
+
+    async def scenario(uploader):
+        uploader.start(Producer(rates=[50 + n for n in range(20)], **LIBRDKAFKA))
+        await asyncio.sleep(6)
+        return [after[0] - before[0] for before, after in pairwise(uploader.puts[-50:])]
+
+    gaps_s = with_uploader(scenario, put_s=0.005)
+    assert max(gaps_s) > 2 * min(gaps_s)
+
+
 def test_many_partitions_cost_no_more_than_their_records_need():
     producer = Producer(rates=[0.05 + n / 10_000 for n in range(100)], **LIBRDKAFKA)
     assert steady(producer, warm_up_s=30)[0] <= 4.25
@@ -114,7 +127,7 @@ def test_many_partitions_cost_no_more_than_their_records_need():
 
 def test_a_window_of_five_is_found_while_files_close_early_for_another():
     async def scenario(uploader):
-        uploader.start(Producer(rates=[10] * 20, **LIBRDKAFKA))
+        uploader.start(Producer(rates=[10] * 15, **LIBRDKAFKA))
         await asyncio.sleep(3)
         second = uploader.start(Producer(rates=[2] * 100, **LIBRDKAFKA))
         await asyncio.sleep(6)

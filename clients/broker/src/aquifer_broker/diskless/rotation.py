@@ -11,12 +11,8 @@ from typing import Final
 
 from aquifer_core.ids import TopicIdPartition
 
-from aquifer_broker.diskless.settings import DisklessSettings
-
-_ROUND_S: Final = 0.3
-"""The time in which every partition should get a turn. librdkafka skips some in each round, so one record in a hundred waits two or three."""
-_LONG_ROUND_S: Final = 1.0
-"""A longer round is worth more uploads than the usual cap allows."""
+_ROUND_S: Final = 0.2
+"""The time in which every partition should get a turn. librdkafka skips some in each round, so one record in a hundred waits about four."""
 _PERIOD_S: Final = 5.0
 
 
@@ -40,15 +36,12 @@ class Rotation:
             self._partitions, self._period_ends_s = set(), now_s + _PERIOD_S
         self._partitions.update(partitions)
 
-    def uploads_per_s(self, window_requests: int, settings: DisklessSettings) -> float:
-        """How many full windows a second give each partition its turn in time, within the caps.
+    def uploads_per_s(self, window_requests: int) -> float:
+        """How many full windows a second give each partition its turn in time.
 
-        It is 0 for a producer that combines partitions, and for a window of one: kafka-go then opens further connections.
+        It is 0 if a window holds all partitions, if the producer combines them, and for a window of one: kafka-go then opens further connections.
         """
-        if self._combines or window_requests <= 1:
+        partitions = max(len(self._partitions), self._earlier_count)
+        if self._combines or not 1 < window_requests < partitions:
             return 0.0
-        windows = max(len(self._partitions), self._earlier_count) / window_requests
-        return max(
-            min(windows / _ROUND_S, settings.cap_per_s),
-            min(windows / _LONG_ROUND_S, settings.higher_cap_per_s),
-        )
+        return partitions / window_requests / _ROUND_S

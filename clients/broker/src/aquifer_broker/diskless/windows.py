@@ -6,6 +6,7 @@ only when a WAL file is uploaded, or when the producer sends its records to that
 """
 
 import asyncio
+import random
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -246,6 +247,7 @@ class ProducerWindows:
         self._writers = writers
         self._clock = clock
         self._now_s = asyncio.get_running_loop().time
+        self._chance = random.Random(0)
         self._windows: dict[Client, _Window] = {}
         self._behind: TTLCache[_ProducerKey, ProducerBehind] = TTLCache(
             CLIENTS_BEHIND.most, _REPORT_FOR_S, self._now_s
@@ -368,8 +370,12 @@ class ProducerWindows:
 
     def _serve_rotation(self, client: Client, window: _Window) -> None:
         """Asks for an early upload of a full window, if the usual rate gives its producer's partitions too few turns."""
-        cap_per_s = window.rotation.uploads_per_s(window.size, self._settings)
-        if cap_per_s * self._settings.interval_s > 1:
+        settings, needed_per_s = self._settings, window.rotation.uploads_per_s(window.size)
+        if needed_per_s * settings.interval_s > 1:
+            # librdkafka skips partitions while it waits. At an even pace, it can skip the same ones in every round.
+            cap_per_s = min(
+                needed_per_s / self._chance.uniform(0.4, 1.6), settings.higher_cap_per_s
+            )
             for writer in self._writers:
                 writer.flush_early(client, window.in_flight[-1].arrived_s, cap_per_s)
 
@@ -418,7 +424,7 @@ class ProducerWindows:
         """Returns the most uploads a second that the request which has just arrived may cause.
 
         A producer with one request in flight needs an upload for each request, so it has a higher cap. That applies only
-        once the usual cap has failed to end its backlog, and while its batches are both large and old. Very many partitions that take turns have it too.
+        once the usual cap has failed to end its backlog, and while its batches are both large and old. Many partitions that take turns have it too.
         """
         settings = self._settings
         is_single = (
@@ -426,10 +432,7 @@ class ProducerWindows:
             and window.in_flight[-1].is_overdue
             and backlog.seen_s - backlog.since_s >= _HURRY_AFTER_S
         )
-        if (
-            not is_single
-            and window.rotation.uploads_per_s(window.size, settings) <= settings.cap_per_s
-        ):
+        if not is_single and window.rotation.uploads_per_s(window.size) <= settings.cap_per_s:
             return settings.cap_per_s
         if not backlog.has_higher_cap:
             backlog.has_higher_cap, backlog.held_s = True, 0.0

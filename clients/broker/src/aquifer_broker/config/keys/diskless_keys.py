@@ -36,7 +36,7 @@ DISKLESS_DEFINITIONS: Final = (
         None,
         "Maximum uploads per second of WAL files that are not full, when producers fall behind."
         f" Defaults to `{PUTS_PER_SECOND}` if that is set, and otherwise to {DEFAULT_CAP_PER_S:g},"
-        f" or {DEFAULT_HIGHER_CAP_PER_S:g} for a producer with one request in flight, or with a request for each of very many partitions.",
+        f" or {DEFAULT_HIGHER_CAP_PER_S:g} for a producer with one request in flight, or with a request for each of many partitions.",
         validator=between(1, 1000),
         dynamic=True,
     ),
