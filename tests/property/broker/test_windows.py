@@ -104,7 +104,9 @@ def test_partitions_that_are_sent_one_by_one_get_their_turn_in_time(
     rates = [200 / partitions * (1 + n / partitions / 100) for n in range(partitions)]
     producer = Producer(rates=rates, timestamp_ms=TIMESTAMPS[timestamps], **LIBRDKAFKA)
     puts_per_s, _ = steady(producer, properties=properties, put_s=0.005, warm_up_s=12)
-    assert puts_per_s == pytest.approx(expected_per_s, rel=0.15)
+    # With event times, equal requests also look like a backlog, for which the usual maximum holds.
+    most_per_s = max(expected_per_s, 25 if timestamps == "constant" else 0)
+    assert 0.85 * expected_per_s <= puts_per_s <= 1.2 * most_per_s
     assert max(producer.latencies_s[-100:]) < latency_s
 
 

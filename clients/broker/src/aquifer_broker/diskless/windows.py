@@ -432,7 +432,10 @@ class ProducerWindows:
             and window.in_flight[-1].is_overdue
             and backlog.seen_s - backlog.since_s >= _HURRY_AFTER_S
         )
-        if not is_single and window.rotation.uploads_per_s(window.size) <= settings.cap_per_s:
+        if (
+            not is_single
+            and window.rotation.uploads_per_s(window.size) <= settings.higher_cap_per_s
+        ):
             return settings.cap_per_s
         if not backlog.has_higher_cap:
             backlog.has_higher_cap, backlog.held_s = True, 0.0
