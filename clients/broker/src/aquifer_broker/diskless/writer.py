@@ -471,7 +471,7 @@ class WalWriter:
                 file_id = await self._uploads.put(file_id, sections, _PUT_TIMEOUT_S, running)
             finally:
                 file.upload = None
-                self.waits.note(self.buffer.store_wait_s + self._loop.time() - started_s)
+                self.waits.note(max(self.store_wait_s, self._loop.time() - started_s))
         position, file.stored_s = 0, self._loop.time()
         for _, writes in groups:
             for write in writes:
