@@ -55,7 +55,7 @@ async def link(stack, monkeypatch):
     storage = ScriptedStorage(fetch=fetch, copy=copy, describe=describe)
     server = await stack.enter_async_context(serving(storage, settings=SERVER))
     proxy = await stack.enter_async_context(TcpProxy(server.port))
-    proxy.limit(256 << 10)
+    proxy.narrow(256 << 10)
     return proxy
 
 
