@@ -22,6 +22,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_core.runtime.recent_waits import RecentWaits
 from aquifer_rpc.auth.audit import reporting_suppressed
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
@@ -226,7 +227,7 @@ class BrokerNode:
                     identity.peers,
                     name=name,
                     aliases=aliases,
-                    waits=partial(_waits, metadata, services),
+                    waits=partial(_waits, metadata, services, RecentWaits()),
                 )
             )
         await end_predecessors(broker, self.view, metadata, peer_listener=INTER_BROKER_ENDPOINT)
@@ -495,10 +496,11 @@ class BrokerNode:
         )
 
 
-def _waits(metadata: ClusterMetadata, services: BrokerServices) -> Load:
-    uploads_s = (writer.waits.median_s() for writer in services.wal_writers.values())
+def _waits(metadata: ClusterMetadata, services: BrokerServices, of_store: RecentWaits) -> Load:
+    """Samples the writers with each report, because on a very narrow link hardly any upload ends."""
+    of_store.note(max((each.store_wait_s for each in services.wal_writers.values()), default=0.0))
     return Load(
-        store_wait_s=max(uploads_s, default=0.0),
+        store_wait_s=of_store.median_s(),
         metadata_wait_s=metadata.calls.waits.median_s()
         if isinstance(metadata, GrpcClusterMetadata)
         else 0.0,

@@ -19,7 +19,6 @@ from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, BatchH
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates, encode_placeholder
 from aquifer_core.ports import Clock
-from aquifer_core.runtime.recent_waits import RecentWaits
 from aquifer_core.tuples import from_fields
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
@@ -175,7 +174,6 @@ class WalWriter:
     Attributes:
         policy: Says when the open file is due.
         is_expected: Whether a connection that wrote to the file that closed at a time is about to write again.
-        waits: The time that batches wait for the store, until their upload succeeds or fails.
     """
 
     def __init__(
@@ -196,7 +194,6 @@ class WalWriter:
         self.buffer = WalBuffer(settings.buffer_bytes, self._pace)
         self.policy = ClosingPolicy(settings.interval_s)
         self.is_expected: Callable[[Any, float], bool] = lambda _connection, _closed_s: False
-        self.waits: Final = RecentWaits()
         self.adds_to_transactions = committer.adds_to_transactions
         self._clock = clock
         self._file_bytes = settings.file_bytes
@@ -471,7 +468,6 @@ class WalWriter:
                 file_id = await self._uploads.put(file_id, sections, _PUT_TIMEOUT_S, running)
             finally:
                 file.upload = None
-                self.waits.note(max(self.store_wait_s, self._loop.time() - started_s))
         position, file.stored_s = 0, self._loop.time()
         for _, writes in groups:
             for write in writes:

@@ -17,7 +17,7 @@ class RecentWaits:
         self._samples: deque[tuple[float, float]] = deque(maxlen=round(WINDOW_S / _SAMPLE_GAP_S))
 
     def note(self, wait_s: float) -> None:
-        """Takes a wait that has just ended, whatever its outcome."""
+        """Takes a wait that has just ended, whatever its outcome, or a sample of one that goes on."""
         now_s = time.monotonic()
         if not self._samples or now_s - self._samples[-1][0] >= _SAMPLE_GAP_S:
             self._samples.append((now_s, wait_s))
