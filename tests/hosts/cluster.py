@@ -52,6 +52,7 @@ def running_cluster(root, zones="ab", *, kinds=KINDS, delay_s=0.0, **options):
 class Cluster:
     def __init__(self, net, *, has_disks=False, has_tls=False, has_standby=False):
         self.net, self.root, self.processes = net, net.root, {}
+        self.status_options = []
         self._has_disks, self._has_standby = has_disks, has_standby
         self._minio, self._secret = require_program("minio"), secrets.token_hex()
         self._postgres = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
@@ -131,7 +132,7 @@ class Cluster:
 
     def findings(self):
         """The findings of `aquifer status`, without the one about this database's `fsync`."""
-        words = [sys.executable, "-m", "aquifer_admin", "status", "--json"]
+        words = [sys.executable, "-m", "aquifer_admin", "status", "--json", *self.status_options]
         variables = {
             f"AQUIFER_ADMIN_{kind.upper()}": _name(kind)
             for kind in ("metadata", "storage", "manager")

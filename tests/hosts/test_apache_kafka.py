@@ -57,6 +57,7 @@ def trial(tmp_path_factory):
         running_kafka(root) as kafka,
         History(kafka.bootstrap, kafka.log_dirs(1)[0], 1) as history,
     ):
+        cluster.status_options = ["--bootstrap", kafka.bootstrap]
         yield Trial(cluster, [history])
 
 

@@ -171,7 +171,7 @@ async def test_oversized_and_unstorable_requests_are_refused(stub: Stub) -> None
         ),
         (pb.ReportReplicasRequest(reports=[pb.ReplicaReport()] * many), stored.CHANGED_PARTITIONS),
         (pb.ReassignPartitionsRequest(reassignments=[moved]), stored.REPLICAS),
-        (pb.AlterPartitionRequest(isr=range(1_001)), stored.BROKERS),
+        (pb.AlterPartitionsRequest(changes=[{"isr": range(1_001)}]), stored.BROKERS),
         (registration(endpoints=[{}] * 101), stored.BROKER_LISTENERS),
         (registration(log_dirs=["a"] * 1_001), stored.BROKER_LOG_DIRS),
         (registration(rack="r" * 1_001), stored.BROKER_FIELD),

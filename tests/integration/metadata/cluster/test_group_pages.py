@@ -21,7 +21,7 @@ from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transac
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_metadata.adapters.postgres.client_text import ClientText
-from aquifer_metadata.adapters.postgres.coordination import transaction_log
+from aquifer_metadata.adapters.postgres.coordination import pending_offsets
 from aquifer_rpc import group_pages
 from aquifer_rpc.channel import connect
 from fixtures.broker.cluster_steps import coordinated_by, create, register
@@ -143,8 +143,8 @@ async def test_the_largest_transactions_are_stored_and_listed(metadata):
 async def test_offsets_past_a_transactions_limit_are_not_staged(
     metadata, coordination, monkeypatch
 ):
-    bound = replace(transaction_log.TRANSACTION_OFFSETS, most=3)
-    monkeypatch.setattr(transaction_log, "TRANSACTION_OFFSETS", bound)
+    bound = replace(pending_offsets.TRANSACTION_OFFSETS, most=3)
+    monkeypatch.setattr(pending_offsets, "TRANSACTION_OFFSETS", bound)
     await create(metadata, (1,), name="t")
     log, offsets = (
         metadata.transactions,
