@@ -115,7 +115,9 @@ class OffsetCommitHandler(ApiHandler):
         except GroupLimitError:
             raise
         except Exception as error:
-            logger.warning("offsets_not_committed", group=body.group_id, error=str(error))
+            logger.warning(
+                "offsets_not_committed", group=body.group_id, error=str(error) or "timed out"
+            )
             return coordinator_error_code(error, ErrorCode.coordinator_not_available)
 
     def _uses_member_epochs(self, body: Any) -> bool:
