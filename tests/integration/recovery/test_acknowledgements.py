@@ -2,16 +2,20 @@
 
 import asyncio
 import gzip
+import itertools
 import json
 from contextlib import contextmanager
+from datetime import timedelta
 
 import pytest
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import CommitOffsetsRequest
 from aquifer_admin.access.failures import STANDARD_AUTHORIZER
+from aquifer_broker.protocol.entities import to_uuid
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.access import AccessChange, Acl, ScramCredential
 from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError, UnavailableError
+from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.domain.recovery import awaited
 from aquifer_metadata.servicer import awaited_manifests
 from aquifer_rpc.client.calls import call_unary
@@ -20,6 +24,7 @@ from aquifer_storage import app as storage_app
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
+from fixtures.broker.group_requests import heartbeat, share_request
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import CLIENT_DEADLINE_S, in_thread
 from fixtures.clients.wire_transactions import WireProducer, read_committed
@@ -52,6 +57,44 @@ def store_down():
         patch.setattr(awaited, "MAX_POSITION_WAIT_S", 0.3)
         patch.setattr(awaited_manifests, "MAX_WAIT_S", 0.3)
         yield
+
+
+class SlowManifests:
+    """Holds each manifest after its export, so that no attempt sees the one that it has asked for."""
+
+    def __init__(self, patch):
+        self._held = asyncio.Queue()
+        self._is_slow, create = True, ClusterManifests.create
+
+        async def hold(*arguments):
+            if self._is_slow:
+                self._held.put_nowait(released := asyncio.Event())
+                await released.wait()
+            return await create(*arguments)
+
+        patch.setattr(ClusterManifests, "create", hold)
+        patch.setattr(awaited, "MAX_POSITION_WAIT_S", 0.3)
+        patch.setattr(awaited_manifests, "MAX_WAIT_S", 0.3)
+
+    async def exported(self):
+        await eventually(self._held.qsize)
+
+    async def store_one(self):
+        """Another manifest must be wanted. Its export shows that this one has been recorded."""
+        await self.exported()
+        self._held.get_nowait().set()
+        await self.exported()
+
+    def end(self):
+        self._is_slow = False
+        while self._held.qsize():
+            self._held.get_nowait().set()
+
+
+@pytest.fixture
+def slow_manifests(cluster, monkeypatch):
+    yield (slow := SlowManifests(monkeypatch))
+    slow.end()
 
 
 def credential(name, salt):
@@ -150,6 +193,64 @@ async def test_a_rebuild_undoes_no_acknowledgement(cluster):
     reader = await begin(cluster, b"reader")
     offsets = [await reader.offset(group, "classic") for group in ("copier", "rewound", "new")]
     assert offsets == [3, 2, 3]
+
+
+@pytest.mark.wide
+async def test_a_repeated_commit_needs_the_manifest_of_its_first_attempt(cluster, slow_manifests):
+    await not_in_bucket(commit(cluster, "early", 5))
+    await slow_manifests.exported()
+    await not_in_bucket(commit(cluster, "late", 5))
+
+    await slow_manifests.store_one()
+    assert saved_offsets(cluster) == {"early": 5}
+    await commit(cluster, "early", 6)
+    await not_in_bucket(commit(cluster, "late", 5))
+    # The next manifest has this group at 5, so it does not do for a lower offset.
+    await not_in_bucket(commit(cluster, "late", 2))
+
+    await slow_manifests.store_one()
+    assert saved_offsets(cluster)["late"] == 5
+    await not_in_bucket(commit(cluster, "late", 2))
+
+    await slow_manifests.store_one()
+    await commit(cluster, "late", 3)
+    assert saved_offsets(cluster)["late"] == 2
+
+
+@pytest.mark.wide
+async def test_a_commit_with_offsets_needs_only_its_first_manifest(cluster, slow_manifests):
+    copier = await begin(cluster, b"result", "classic")
+    assert not await copier.send_offset("copier", "classic", 1)
+    ending = asyncio.create_task(copier.end(commit=True))
+    await slow_manifests.exported()
+    await asyncio.sleep(2)
+    assert await served(cluster, "classic") == [[]]
+
+    await slow_manifests.store_one()
+
+    assert not await ending
+    assert await served(cluster, "classic") == [[b"result"]]
+    assert saved_offsets(cluster) == {"copier": 1}
+
+
+@pytest.mark.wide
+async def test_a_share_group_needs_only_the_manifest_of_its_first_fetch(cluster, slow_manifests):
+    topic = (await cluster.topics())["classic"]
+    topic_id, epochs = to_uuid(KafkaUuid.parse(topic.topic_id)), itertools.count()
+
+    async def fetch():
+        request = share_request("g", "m", topic_id, next(epochs), max_wait=timedelta(seconds=2))
+        response = await wire.ask(ApiKey.SHARE_FETCH, 2, request)
+        return response.responses[0].partitions[0].error_code
+
+    async with KafkaWire(cluster.nodes[1].port("PLAINTEXT")) as wire:
+        await wire.ask(ApiKey.SHARE_GROUP_HEARTBEAT, 1, heartbeat("g", "m", "classic", 0))
+        assert [await fetch(), await fetch()] == [ErrorCode.kafka_storage_error] * 2
+
+        await slow_manifests.store_one()
+
+        assert await fetch() is ErrorCode.none
+    assert [each["start_offset"] for each in newest(cluster)["share_states"]] == [0]
 
 
 @pytest.mark.wide

@@ -209,7 +209,7 @@ class ShareManager:
         self._partitions = {
             key: share
             for key, share in self._partitions.items()
-            if not share.is_stale and (share in used or share.is_dirty)
+            if not share.is_stale and (share in used or (share.is_ready and share.is_dirty))
         }
 
     def _attach(self, session: ShareSession, key: PartitionKey) -> SharePartition:

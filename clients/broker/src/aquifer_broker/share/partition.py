@@ -8,7 +8,13 @@ from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.groups import GroupStateStore, ShareState
-from aquifer_core.errors import ConcurrentUpdateError, NotLeaderError
+from aquifer_core.errors import (
+    ConcurrentUpdateError,
+    DeadlineExceededError,
+    NotLeaderError,
+    UnavailableError,
+)
+from aquifer_core.runtime.manifest_attempts import ManifestAttempts
 
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.share.window import DeliverySettings, DeliveryWindow
@@ -20,7 +26,9 @@ InitialOffset = Callable[[str, Partition], Awaitable[int]]
 
 
 class SharePartition:
-    """One share group's delivery state in one partition. Any failure of the store makes it stale, and a new instance continues from the stored state.
+    """One share group's delivery state in one partition. A failure of the store makes it stale, and a new instance continues from the stored state.
+
+    An outage during the first write is the exception. That write waits for the cluster manifest, so its repeats must keep their place.
 
     Attributes:
         waiters: Events of long polls, set when records may have become available.
@@ -40,6 +48,7 @@ class SharePartition:
         self._token = secrets.randbits(62) + 1
         self._lock = asyncio.Lock()
         self._saved_revision = 0
+        self._first_write: ManifestAttempts | None = None
         self._loaded = False
         self._failed = False
 
@@ -61,7 +70,7 @@ class SharePartition:
     async def load(self, initial_offset: InitialOffset) -> None:
         """Claims the stored state, or verifies that the claim has not ended through a reset."""
         async with self._exclusive():
-            if not self._loaded:
+            if self._first_write is None:
                 identity, log = self.hosted.topic_id_partition, self.hosted.log
                 state = await self._store.claim_share(
                     self._group_id,
@@ -77,7 +86,9 @@ class SharePartition:
                     start = await initial_offset(self._group_id, self.hosted)
                 self.window = DeliveryWindow(start, state.ranges, self.window.settings)
                 self.window.fit(log.log_start_offset, log.log_end_offset)
-            await self._write()
+                self._first_write = ManifestAttempts()
+            with self._first_write.attempt():
+                await self._write()
             self._loaded = True
 
     async def save(self) -> None:
@@ -124,7 +135,9 @@ class SharePartition:
             try:
                 yield
             except BaseException as error:
-                self._failed = True
+                is_first_write = self._first_write is not None and not self._loaded
+                is_outage = isinstance(error, UnavailableError | DeadlineExceededError)
+                self._failed = not (is_first_write and is_outage)
                 self._wake()
                 if isinstance(error, ConcurrentUpdateError):
                     raise NotLeaderError(error.message) from error

@@ -23,6 +23,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.runtime.gathered import RequestBatcher
+from aquifer_core.runtime.manifest_attempts import ManifestAttempts
 from aquifer_rpc.process.supervised import SupervisedLoop
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
@@ -338,11 +339,13 @@ class TransactionCoordinator:
 
     async def _secure_offsets(self, state: Transaction) -> bool:
         """Waits until the cluster manifest has a commit; False if this broker has lost the transaction first."""
+        attempts = ManifestAttempts()
         for attempt in itertools.count(1):
             if self._cache.get(state.transactional_id) is not state:
                 break
             try:
-                await self._await_manifest()
+                with attempts.attempt():
+                    await self._await_manifest()
             except AquiferError as error:
                 logger.warning(
                     "transaction_awaits_bucket",

@@ -115,7 +115,9 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_LINK_ALREADY_EXISTS: _ErrorReason.ValueType  # 45
     """A link with this name has another definition."""
     ERROR_REASON_CHANGE_NOT_IN_BUCKET: _ErrorReason.ValueType  # 46
-    """The change is in effect, but the bucket does not have it yet, so a rebuild would undo it. Repair the store or the storage service."""
+    """The change is in effect, but the bucket does not have it yet, so a rebuild would undo it. Repair the store or the storage service.
+    Metadata: `wantedSequence` and `storedSequence`, the numbers of the cluster manifest that it needs and of the last one stored.
+    """
 
 class ErrorReason(_ErrorReason, metaclass=_ErrorReasonEnumTypeWrapper):
     """Value of `google.rpc.ErrorInfo.reason` (without the enum prefix) in the domain `aquifer`. Programs switch on it; the message
@@ -215,5 +217,7 @@ ERROR_REASON_LINK_NOT_FOUND: ErrorReason.ValueType  # 44
 ERROR_REASON_LINK_ALREADY_EXISTS: ErrorReason.ValueType  # 45
 """A link with this name has another definition."""
 ERROR_REASON_CHANGE_NOT_IN_BUCKET: ErrorReason.ValueType  # 46
-"""The change is in effect, but the bucket does not have it yet, so a rebuild would undo it. Repair the store or the storage service."""
+"""The change is in effect, but the bucket does not have it yet, so a rebuild would undo it. Repair the store or the storage service.
+Metadata: `wantedSequence` and `storedSequence`, the numbers of the cluster manifest that it needs and of the last one stored.
+"""
 Global___ErrorReason: _TypeAlias = ErrorReason  # noqa: Y015

@@ -412,8 +412,8 @@ group_offset = _table(
     # When the retention started; null until a coordinator that stores its groups has seen the offset.
     Column("retained_from_ms", BigInteger),
     Column("topic_id", Uuid),
-    # True from a first or a lower offset until no rebuild would undo it; otherwise null.
-    Column("is_exposed", Boolean),
+    # A first or a lower offset sets it to 0, and then to the number of a manifest that will have the offset. Null once no rebuild would undo the offset.
+    Column("awaited_sequence", BigInteger),
     Index("group_offset_by_partition", "topic", "partition"),
 )
 

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, Protocol
 from aquifer_core.errors import ErrorReason, UnavailableError
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
+from aquifer_core.runtime.manifest_attempts import STORED_SEQUENCE, WANTED_SEQUENCE
 from aquifer_core.upgrade.level import ClusterLevel
 
 from aquifer_metadata.domain.durability import Basis
@@ -32,9 +33,10 @@ _NOT_STORED: Final = (
 
 
 class Ticket(NamedTuple):
-    """The manifest that a request needs, and for how long requests have been waiting without getting any."""
+    """The manifest that a request needs, the last one that was stored, and for how long requests have been waiting without getting any."""
 
     sequence: int
+    stored_sequence: int
     overdue_s: float
 
 
@@ -129,11 +131,16 @@ class AwaitedManifests:
             if (ticket := await self._tickets.answer(None)) is None:
                 return
             until_s -= 0 if is_patient else ticket.overdue_s
+            stored = ticket.stored_sequence
             while (left_s := until_s - self._clock.monotonic_s()) > 0:
                 await changes.wait(left_s)
-                if (await self._stored.answer(None) or 0) >= ticket.sequence:
+                if (stored := await self._stored.answer(None) or 0) >= ticket.sequence:
                     return
-        raise UnavailableError(_NOT_STORED, reason=ErrorReason.CHANGE_NOT_IN_BUCKET)
+        raise UnavailableError(
+            _NOT_STORED,
+            reason=ErrorReason.CHANGE_NOT_IN_BUCKET,
+            metadata={WANTED_SEQUENCE: str(ticket.sequence), STORED_SEQUENCE: str(stored)},
+        )
 
     async def secure_position(self) -> None:
         """Returns once no rebuild would undo a group's position that was just committed.

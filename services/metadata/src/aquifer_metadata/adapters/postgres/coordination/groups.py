@@ -2,11 +2,12 @@
 
 import json
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset, TopicPartition
-from sqlalchemy import ColumnElement, bindparam, delete, select, text, tuple_
+from sqlalchemy import ColumnElement, TextClause, bindparam, delete, select, text, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -20,6 +21,7 @@ from aquifer_metadata.adapters.postgres.coordination.fencing import (
 from aquifer_metadata.adapters.postgres.coordination.group_rewind import without_lost_records
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.recovery.awaited import NEXT_EXPORT
 from aquifer_metadata.adapters.postgres.tables import group_offset, topic, topic_partition
 
 _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms", "retention_ms")
@@ -30,21 +32,32 @@ _NAMES = ", ".join(f'"{name}"' for name in _COLUMNS)
 # A rebuild that undoes an offset which only rises makes its group repeat records. One that undoes any other makes the group skip some.
 _COMMIT = DriverStatement(f"""
 WITH stored AS (
-  INSERT INTO group_offset AS o ({_NAMES}, is_exposed)
-  SELECT {_NAMES}, true FROM json_populate_recordset(NULL::group_offset, CAST(%(rows)s AS json))
+  INSERT INTO group_offset AS o ({_NAMES}, awaited_sequence)
+  SELECT {_NAMES}, 0 FROM json_populate_recordset(NULL::group_offset, CAST(%(rows)s AS json))
   ON CONFLICT (group_id, topic, partition) DO UPDATE SET {", ".join(f'"{name}" = excluded."{name}"' for name in _REPLACED)},
-    is_exposed = nullif(o.is_exposed OR excluded."offset" < o."offset" OR (o."offset" < 0 AND excluded."offset" >= 0)
-      OR o.topic_id <> excluded.topic_id, false)
-  RETURNING group_id, topic, partition, is_exposed)
-SELECT group_id, topic, partition FROM stored WHERE is_exposed
+    awaited_sequence = CASE
+      WHEN o.awaited_sequence = 0 OR excluded."offset" < o."offset" OR (o."offset" < 0 AND excluded."offset" >= 0)
+        OR o.topic_id <> excluded.topic_id THEN 0
+      WHEN o.awaited_sequence > coalesce((SELECT stored_sequence FROM awaited_manifest), 0) THEN o.awaited_sequence END
+  RETURNING group_id, topic, partition, awaited_sequence)
+SELECT group_id, topic, partition FROM stored WHERE awaited_sequence IS NOT NULL
 """)
 _KEY = ("group_id", "topic", "partition", "offset")
-_SECURED = text(f"""
-UPDATE group_offset SET is_exposed = NULL WHERE ctid = ANY (ARRAY(
+
+
+def _marking(value: str, condition: str) -> TextClause:
+    """Sets `awaited_sequence` in the given rows. It skips a row that has changed since the statement began."""
+    return text(f"""
+UPDATE group_offset SET awaited_sequence = {value} WHERE ctid = ANY (ARRAY(
   SELECT o.ctid FROM group_offset o JOIN unnest({", ".join(f":{name}" for name in _KEY)}) n (group_id, topic, partition, "offset")
     USING (group_id, topic, partition, "offset")
-  WHERE is_exposed FOR UPDATE OF o SKIP LOCKED))
+  WHERE awaited_sequence {condition} FOR UPDATE OF o SKIP LOCKED))
 """).bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _KEY))
+
+
+# The commit cannot take this number itself, because an export may begin before the commit has ended.
+_AWAITED = _marking(NEXT_EXPORT, "= 0")
+_SECURED = _marking("NULL", "IS NOT NULL")
 _RESUMED_AT = (
     select(topic_partition.c.resumed_at)
     .join(topic, topic.c.topic_id == topic_partition.c.topic_id)
@@ -83,7 +96,8 @@ class SqlGroupStore:
         self._database = database
         self._due = offset_expiry.DueOffsetFinder(database)
         self._commits = FencedBatches(database, _store_commits)
-        self._secured = FencedBatches(database, _note_secured)
+        self._awaited = FencedBatches(database, partial(_mark, _AWAITED))
+        self._secured = FencedBatches(database, partial(_mark, _SECURED))
 
     async def commit(
         self,
@@ -93,10 +107,14 @@ class SqlGroupStore:
         *,
         may_wait: bool = True,
     ) -> bool:
-        """A first or a lower offset stays marked until it is secured, so that the repeat of a commit that has not secured it waits too."""
+        """A first or a lower offset stays marked until it is secured, so that the repeat of a commit that has not secured it waits too.
+
+        The mark names the manifest that will have the offset. Once that is stored, a repeat succeeds however slow manifests are.
+        """
         commit, rows = _Commit(group_id, offsets), len(offsets)
         if offsets and await self._commits.write(commit, coordinator, rows=rows) and self._exposure:
             if may_wait:
+                await self._awaited.write(commit, None, rows=rows)
                 await self._exposure.secure_position()
             elif await self._exposure.is_exposed():
                 return False
@@ -205,12 +223,14 @@ def _row(group_id: str, value: GroupOffset) -> dict[str, object]:
     }
 
 
-async def _note_secured(connection: AsyncConnection, commits: Sequence[_Commit]) -> list[None]:
+async def _mark(
+    statement: TextClause, connection: AsyncConnection, commits: Sequence[_Commit]
+) -> list[None]:
     rows = [
         (commit.group_id, value.topic, value.partition, value.offset)
         for commit in commits
         for value in commit.offsets
     ]
     columns = map(list, zip(*rows, strict=True))
-    await connection.execute(_SECURED, dict(zip(_KEY, columns, strict=True)))
+    await connection.execute(statement, dict(zip(_KEY, columns, strict=True)))
     return [None] * len(commits)

@@ -18,14 +18,17 @@ HAD_BROKERS: Final = (
 )
 """There are no brokers in a new database, beside Apache Kafka, or during a recovery, and so there is no manifest to write."""
 
+_LAST_EXPORT: Final = "coalesce((SELECT manifest_sequence FROM cluster_recovery), 0)"
+NEXT_EXPORT: Final = f"{_LAST_EXPORT} + 1"
+"""The number of the first manifest that is sure to have all that the statement sees."""
+
 _TURN_S: Final = 2.0
 _UNSIGNALLED_POLL_S: Final = 0.1
-_LAST_EXPORT: Final = "coalesce((SELECT manifest_sequence FROM cluster_recovery), 0)"
 # Nothing else ends the waiting once an operator has removed the storage services for good.
 _USES_BUCKET: Final = "(SELECT coalesce(bool_or(broker_log_address <> ''), true) FROM broker)"
 _WANT: Final = text(f"""
-UPDATE awaited_manifest SET wanted_sequence = greatest(wanted_sequence, {_LAST_EXPORT} + 1), overdue_since = coalesce(overdue_since, now())
-WHERE ({HAD_BROKERS}) AND {_USES_BUCKET} RETURNING {_LAST_EXPORT} + 1, CAST(extract(epoch FROM now() - overdue_since) AS float8)
+UPDATE awaited_manifest SET wanted_sequence = greatest(wanted_sequence, {NEXT_EXPORT}), overdue_since = coalesce(overdue_since, now())
+WHERE ({HAD_BROKERS}) AND {_USES_BUCKET} RETURNING {NEXT_EXPORT}, stored_sequence, CAST(extract(epoch FROM now() - overdue_since) AS float8)
 """)
 _STORED: Final = text("SELECT stored_sequence FROM awaited_manifest")
 _OVERDUE: Final = text(
