@@ -5,16 +5,16 @@ import logging
 import os
 import signal
 import socket
-import ssl
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
-from aquifer_core.bounds.console import CONSOLE_REQUEST
+from aquifer_core.bounds.console import CONSOLE_CONNECTIONS, CONSOLE_REQUEST
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.auth.exposure import is_loopback
 from aquifer_rpc.auth.private_network import require_private_network
@@ -68,7 +68,13 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
         )
         await runner.setup()
         stack.push_async_callback(runner.cleanup)
-        listening = await _listen(runner, settings.listen, tls)
+        sockets = await _sockets(settings.listen)
+        for listening in sockets:
+            server = await asyncio.get_running_loop().create_server(
+                partial(_admit, runner), sock=listening, ssl=tls
+            )
+            stack.callback(server.close)
+        address = replace(settings.listen, port=sockets[0].getsockname()[1])
         # On a large cluster the first visitor would otherwise wait for every query.
         warming = asyncio.create_task(overview.read(site.queries))
         stack.callback(warming.cancel)
@@ -82,7 +88,7 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
             await stack.enter_async_context(
                 SupervisedLoop("console findings", record, interval_s=60)
             )
-        yield _url("https" if tls else "http", listening)
+        yield _url("https" if tls else "http", address)
 
 
 @contextmanager
@@ -131,20 +137,26 @@ async def _health(_: web.Request) -> web.Response:
     return web.Response(text="ok\n")
 
 
-async def _listen(runner: web.AppRunner, address: Address, tls: ssl.SSLContext | None) -> Address:
+def _admit(runner: web.AppRunner) -> web.RequestHandler:
+    """Makes room for a connection by closing the oldest, so that idle connections cannot lock visitors out."""
+    assert runner.server is not None
+    connected = [each for each in runner.server.connections if each.transport is not None]
+    for oldest in connected[: max(0, len(connected) + 1 - CONSOLE_CONNECTIONS.most)]:
+        oldest.force_close()
+    return runner.server()
+
+
+async def _sockets(address: Address) -> list[socket.socket]:
     # As for the gRPC services, either wildcard means both address families.
     is_wildcard = address.ip is not None and address.ip.is_unspecified
     try:
-        sockets = await listening_sockets("" if is_wildcard else address.host, address.port or 0)
+        return await listening_sockets("" if is_wildcard else address.host, address.port or 0)
     except OSError as error:
         is_lookup = isinstance(error, socket.gaierror)
         cause = os.strerror(error.errno) if error.errno and not is_lookup else error.strerror
         raise InvalidConfigurationError(
             f"cannot listen on {address}: {cause or error}; choose another address with --listen"
         ) from error
-    for listening in sockets:
-        await web.SockSite(runner, listening, ssl_context=tls).start()
-    return replace(address, port=runner.addresses[0][1])
 
 
 def _url(scheme: str, address: Address) -> str:

@@ -7,6 +7,7 @@ from aquifer_core.bounds.bound import Bound
 CONSOLE_REQUEST: Final = Bound(
     "Body of a request to the console", 8_192, "bytes", "Send only the token."
 )
+CONSOLE_CONNECTIONS: Final = Bound("Connections to a console", 512, "connections", "Connect again.")
 CONSOLE_LAG_PARTITIONS: Final = Bound(
     "Partitions in which one page measures lag", 10_000, "partitions", "Search for a topic."
 )

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.handlers.admin import topic_creation
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult
 from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
@@ -67,6 +68,28 @@ async def test_producing_does_not_wait_for_a_creation_that_hangs(tmp_path: Path)
 
         async def is_there() -> bool:
             return (await codes(wire, "new"))["new"] is ErrorCode.none
+
+        await eventually(is_there)
+
+
+async def test_creations_that_hang_do_not_pile_up(tmp_path, monkeypatch):
+    monkeypatch.setattr(topic_creation, "_MAX_AUTOMATIC_TOPICS", 2)
+    monkeypatch.setattr(topic_creation, "_AUTOMATIC_WAIT_S", 0)
+    metadata = HangingMetadata()
+    properties = broker_properties(tmp_path, request_timeout_ms="600000")
+    async with (
+        BrokerNode(BrokerConfig.parse(properties), metadata=metadata) as node,
+        KafkaWire(node.port("PLAINTEXT")) as wire,
+    ):
+        metadata.go.clear()
+        for name in "abc":
+            assert await codes(wire, name) == {name: ErrorCode.leader_not_available}
+        metadata.go.set()
+        await eventually(lambda: {"a", "b"} <= set(metadata.topics))
+        assert metadata.asked == [["a"], ["b"]]
+
+        async def is_there():
+            return (await codes(wire, "c"))["c"] is ErrorCode.none
 
         await eventually(is_there)
 

@@ -34,6 +34,8 @@ logger = structlog.get_logger(__name__)
 _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 _VIEW_WAIT_S: Final = 2.0
 _AUTOMATIC_WAIT_S: Final = 2.0
+_MAX_AUTOMATIC_TOPICS: Final = 10_000
+"""While so many are being created, a client that wants another is told to ask again."""
 _TOPICS_PER_TURN: Final = 100
 _LOGGED_TOPICS: Final = 20
 
@@ -106,8 +108,8 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         in the background.
         """
         new = [name for name in dict.fromkeys(names) if name not in self._automatic]
-        if len(new) > TOPICS_PER_REQUEST.most:
-            return _not_created(names, TOPICS_PER_REQUEST.refusal(len(new)))
+        if new and len(self._automatic) + len(new) > _MAX_AUTOMATIC_TOPICS:
+            return dict.fromkeys(names, ErrorCode.leader_not_available)
         if new:
             task = asyncio.create_task(self._create_by_name(new, call), name="creation of topics")
             self._automatic.update(dict.fromkeys(new, task))
