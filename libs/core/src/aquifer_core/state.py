@@ -13,6 +13,18 @@ class RemoteLogSegmentState(IntEnum):
                           +---> DELETE_SEGMENT_STARTED -> DELETE_SEGMENT_FINISHED
 
     Every state may follow itself, so that a repeated write is harmless.
+
+    A *copy* is one attempt to upload a segment, and each attempt has a new segment id. A manager or
+    Apache Kafka records COPY_SEGMENT_STARTED before the upload, and COPY_SEGMENT_FINISHED once the
+    store has all of the copy's objects. Readers see only finished copies. The two deletion states
+    enclose the deletion of the objects in the same way, both for a finished copy that is no longer
+    needed and for a copy that has failed or was abandoned.
+
+    The store and the metadata cannot change in one transaction, so an upload or a deletion is
+    recorded before it begins. After a crash, the metadata therefore shows which copies to clean up
+    and which deletions to repeat. The cost is two metadata writes for each copy and for each
+    deletion, and that an interrupted upload starts over under a new id. "Life of a segment" in
+    docs/internals/architecture.md has the whole path.
     """
 
     COPY_SEGMENT_STARTED = 0
@@ -22,7 +34,20 @@ class RemoteLogSegmentState(IntEnum):
 
 
 class RemotePartitionDeleteState(IntEnum):
-    """State of the deletion of a partition's remote data; values are Kafka's."""
+    """State of the deletion of a partition's remote data; values are Kafka's.
+
+    A partition without a state is not being deleted. The metadata service sets
+    DELETE_PARTITION_MARKED because the partition's topic is deleted, or has disabled tiering with
+    `remote.log.delete.on.disable`, and refuses new segments from then on. A manager records
+    DELETE_PARTITION_STARTED before it deletes anything, and until then the mark can be taken back.
+    The manager records DELETE_PARTITION_FINISHED once no segment is left and no upload can still
+    write objects. A state may be repeated, but not skipped.
+
+    The deletion is stored as a state so that any manager can finish it, even if the partition's
+    brokers are gone. The cost is that tiering cannot be enabled again until the deletion has
+    finished, which may have to wait until an interrupted copy counts as abandoned. See "Topic
+    deletion is recorded in metadata" in docs/internals/decisions.md.
+    """
 
     DELETE_PARTITION_MARKED = 0
     DELETE_PARTITION_STARTED = 1

@@ -2,6 +2,17 @@
 
 `plan` decides what to restore, `preview` works out the result, and `apply` writes it. A rebuild that was interrupted at any point
 is completed by planning and applying it again.
+
+`apply` works in stages. It checks that the cluster does not run on another database, and adds the
+stored segments that the database lacks. It then restores topics, settings and group offsets, which
+begins a *recovery* in the metadata service. Next it rebuilds the journal of the coordinated topics,
+records the offsets that are lost, and audits the result. The recovery can outlast the command: it
+ends once the journal is written and every awaited broker has reported its logs (see the metadata
+service's `RecoveryState`).
+
+Segments come first, because a broker that started without some of them would raise its log start
+offset. The command needs no record of its stage, since each run compares the store with the
+database. The cost is that a repeated rebuild lists the store again.
 """
 
 from collections import defaultdict

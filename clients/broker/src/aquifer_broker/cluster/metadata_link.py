@@ -94,6 +94,21 @@ class ClusterWatch:
 class BrokerLease:
     """This broker's registration, renewed while the context is open and ended when it is left.
 
+    A *lease* is a registration that expires unless heartbeats renew it, and the *broker epoch*
+    identifies one registration. The broker sends at least three heartbeats in the length of a
+    lease. When a lease expires, the metadata service fences the broker and takes its leaderships
+    away. The next heartbeat finds the lease *lost*, and the broker registers again under a new
+    epoch. If another process has registered the id meanwhile, this broker is *superseded*, which is
+    final. A broker with a lease can also be *withdrawn*: it keeps its epoch and its replicas, but
+    other brokers take over its work where they can. It withdraws once `set_withdrawn` has named a
+    cause and `may_withdraw` agrees, and returns when no cause is left.
+
+    Only the metadata service expires a lease, by the database's clock. A broker that cannot renew
+    its lease keeps its roles, so an outage of that service does not stop the leaders. The cost is
+    that a broker which is cut off alone does not hear that it was fenced, and `Exclusion` has to
+    find that out from other brokers. A crashed broker also remains the leader of its partitions
+    until its lease ends.
+
     `on_registered` is called with the epoch of each registration, `on_superseded` when another incarnation has this broker's id: the
     process must stop serving.
     """

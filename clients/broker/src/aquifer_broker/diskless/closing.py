@@ -33,6 +33,14 @@ class Closing(NamedTuple):
 class ClosingPolicy:
     """The pace of one WAL writer. Times are monotonic.
 
+    A file is *open* while it takes batches, and *under way* from `close` until `end`. The open file
+    is *due* one interval after the previous file closed, or at the searched pace if that is slower.
+    A *hurried* file is due earlier, at the cap on uploads. The search runs in *trials* of two
+    seconds, the first at half the multiple and the second at the whole. After a trial, the multiple
+    moves towards the pace at which requests waited less, or towards one if it has delayed no file.
+    The cost is that the writer never settles on one pace, and that the trials need the brokers'
+    clocks to agree. See "The pace of files" in docs/internals/wal.md.
+
     Attributes:
         interval_s: The shortest time between files while producers keep up.
         closed_s: When the last file closed.

@@ -20,6 +20,17 @@ _AFTER_STALL_S: Final = 30.0
 class ProducerPacing:
     """The pacing of one connection. The pause is a throttle time (KIP-219), which the broker does not enforce. Times are the event loop's.
 
+    A producer's *window* is the number of requests that it may have in flight, and the producer is
+    *stalled* while its window is full. Pacing is off until a response finds the producer stalled,
+    and stays on for 30 seconds after the last stall. While it is on, a response asks for a pause
+    unless one is running or too little time is left. The pause ends before the next file closes, by
+    a margin and by the delay with which records have followed earlier pauses.
+
+    Pacing *rests* while the producer is behind or waits for each write, because early uploads serve
+    such a producer. It also rests if a stalled client sends during its pause, for twice as long
+    each time. The cost of a pause is that the client sees it as throttling, and that a pause which
+    ends too late makes the records miss the file that they were held back for.
+
     Attributes:
         ends_s: The end of the last pause.
     """

@@ -53,6 +53,13 @@ class Intent(Enum):
 class Departure:
     """Decides when this broker may leave its ISRs.
 
+    A broker's `Intent` is RUNNING until its shutdown begins, and then LEAVING. It asks the other
+    brokers for their intents, and leaves if each of its partitions with a spare replica keeps the
+    minimum ISR among those that are RUNNING or WAITING. Otherwise it shows WAITING for a random
+    pause, and then tries again as LEAVING. The cost is a shutdown that can take
+    `aquifer.shutdown.isr.wait.ms` longer. After that time, or if no other broker keeps running, the
+    broker leaves anyway.
+
     A broker shows LEAVING before it asks the others, and counts on none that shows the same. So of
     two that decide at once, at least one knows of the other.
     """

@@ -17,7 +17,14 @@ SubmitIsr = Callable[[IsrChange, Callable[[PartitionResult], None]], None]
 
 
 class Role(Enum):
-    """What this broker does for a partition. A READER serves consumers from its tail of a coordinated one."""
+    """What this broker does for a partition.
+
+    A partition is created INACTIVE, and returns to INACTIVE whenever its leader or leader epoch
+    changes, so no role carries over into another epoch. From there, a `Replica` becomes the LEADER
+    or a FOLLOWER. A `CoordinatedPartition` becomes a READER, which serves consumers from its tail,
+    once that tail has reached the journal's end. On its home it becomes the LEADER once the journal
+    has recorded the leader epoch. A `ReadOnlyPartition` is either the LEADER or INACTIVE.
+    """
 
     INACTIVE = "inactive"
     READER = "reader"

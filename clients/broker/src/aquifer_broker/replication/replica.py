@@ -64,6 +64,19 @@ class Follower:
 class Replica(Partition):
     """A partition with a log on disk: ISR, follower positions, high watermark and pending acknowledgements.
 
+    A replica is INACTIVE until `start` makes it the LEADER or a FOLLOWER, as the metadata assigns.
+    A change of the leader or the leader epoch makes it INACTIVE again. That fails the pending
+    acknowledgements, because the next leader may lack their records.
+
+    Only the metadata service changes the ISR; the leader *proposes* changes, one at a time. It
+    proposes to add a live follower that is synced and has reached both the high watermark and the
+    start of the leader's epoch. It proposes to remove a follower that has not caught up for
+    `replica.lag.time.max.ms`, or for one second if that follower is cut off or holds up a
+    withdrawal. Until the result arrives, the service may elect a leader from the old ISR or from
+    the proposed one. The high watermark therefore waits for the members of both, the *maximal ISR*.
+    The cost is that a failed follower holds up every acks=all write until the leader has learned of
+    its removal, which needs the metadata service.
+
     Attributes:
         is_sealed: Its topic is about to become coordinated. Once the log is stable to its end, nothing changes it.
     """

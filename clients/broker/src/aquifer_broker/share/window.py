@@ -80,6 +80,19 @@ class _Range:
 class DeliveryWindow:
     """The records from `start_offset` up to `end_offset`, each available, acquired or complete.
 
+    A record is *available* until a fetch *acquires* it, which locks it for one member and counts a
+    delivery. The record becomes *complete* when that member accepts or rejects it. It becomes
+    available again if the member releases it, the member's share session ends or the lock expires;
+    at the delivery limit it becomes complete instead. Offsets with nothing to deliver, such as
+    markers and aborted batches, become complete without a delivery. The start offset advances over
+    the complete records at the front of the window.
+
+    The window takes new records only while it spans fewer than `max_locks` offsets, which bounds
+    the state that must be stored. The cost is that one incomplete record at the front of a full
+    window holds up all records beyond the window. An acquisition is not stored, so that a fetch
+    need not wait for a write. A new leader therefore offers the acquired records again, and does
+    not count their interrupted delivery.
+
     Attributes:
         revision: Counts changes that must be stored. Acquisitions are not stored, as in Kafka.
         exhausted: Counts records archived at the delivery limit.

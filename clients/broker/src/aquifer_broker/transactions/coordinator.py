@@ -58,6 +58,14 @@ class _MissedMarkerError(TransactionError):
 class TransactionCoordinator:
     """Coordinates the transactional ids that hash to this broker, as group ids do. Requests raise `TransactionError`.
 
+    The coordinator *acquires* an id that is not in its cache, which raises the id's version and
+    coordinator epoch in the database and so fences the previous coordinator. A request applies a
+    function of `transitions` under the id's lock, and stores the new state before it responds. A
+    prepared state starts a *completion*, a task that sends markers until every partition has one.
+    `sweep` aborts overdue transactions, and acquires the prepared ones that a predecessor has left.
+    The state is in the metadata service, so any broker can take an id over without having a log of
+    it. The cost is that no transaction begins or is decided while that service is down.
+
     Every write is a compare-and-set, so a replaced coordinator can decide nothing. Completion is recorded in memory and stored with the
     id's next write, or soon by the loop `completions`, because the cluster manifest waits for it. A successor may therefore repeat
     markers, which is harmless: no transaction starts without a write.

@@ -1,7 +1,19 @@
 """The state machine of a transactional id (KIP-98, KIP-360, KIP-890), as pure functions.
 
-Each returns the next state, which equals the current one for a retry, or raises `TransactionError`. `spare_id` is an unused producer
-id whenever `needs_producer_id` is true.
+A transactional id starts in Empty, and becomes Ongoing when its producer adds the first partition
+or group offsets. EndTxn moves the transaction to PrepareCommit or PrepareAbort. A timeout or an
+InitProducerId moves an ongoing transaction to PrepareAbort and bumps the producer epoch, which
+fences the producer that began it. Once every partition has its marker, the transaction becomes
+CompleteCommit or CompleteAbort. From there, the next addition leads to Ongoing, and InitProducerId
+leads to Empty.
+
+The prepared states exist because the markers of several partitions cannot be written atomically.
+The outcome is stored before the first marker is sent, so a coordinator that takes over writes the
+same outcome to the remaining partitions. The cost is that the producer cannot begin its next
+transaction until every partition has its marker, and gets CONCURRENT_TRANSACTIONS meanwhile.
+
+Each function returns the next state, which equals the current one for a retry, or raises
+`TransactionError`. `spare_id` is an unused producer id whenever `needs_producer_id` is true.
 """
 
 from collections.abc import Collection, Mapping

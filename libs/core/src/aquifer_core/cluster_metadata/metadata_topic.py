@@ -34,11 +34,22 @@ USE_POSTGRESQL: Final = (
 
 
 class TopicState(StrEnum):
-    """Life cycle of the topic. PostgreSQL serves segments only if it is absent or retired.
+    """Life cycle of the metadata topic, which decides where segment metadata is kept.
 
     ::
 
         NEW or EXPORTING -> ACTIVE -> IMPORTING -> RETIRED
+
+    A broker creates the topic as NEW in a cluster without segments, and the topic becomes ACTIVE
+    once its partitions are initialized. `aquifer metadata export` creates it as EXPORTING, in which
+    PostgreSQL still answers reads, and makes it ACTIVE if PostgreSQL's metadata has not changed
+    meanwhile. `aquifer metadata import` moves it to IMPORTING, seals it against writes, copies its
+    contents to PostgreSQL, and makes it RETIRED. Any state can also move directly to RETIRED, which
+    cancels an export or lets a rebuild replace the topic. PostgreSQL takes the cluster's segment
+    writes only while the topic is absent or RETIRED.
+
+    The back end that is not in use refuses requests, because an empty or stale answer could make a
+    manager delete live objects. The cost is that no copy or deletion can be recorded during a move.
     """
 
     NEW = "new"

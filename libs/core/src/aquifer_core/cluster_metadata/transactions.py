@@ -10,7 +10,14 @@ from aquifer_core.ids import TopicIdPartition
 
 
 class TransactionPhase(StrEnum):
-    """The states of a transaction, under Kafka's names."""
+    """The states of a transaction, under Kafka's names.
+
+    An EMPTY id has had no transaction since its producer was initialized, and an ONGOING
+    transaction takes partitions and records. A *prepared* transaction has its outcome, but some
+    partitions may still lack the marker. A *complete* transaction has all its markers. Ongoing and
+    prepared transactions are *unfinished*. `aquifer_broker.transactions.transitions` explains what
+    moves a transaction between these states.
+    """
 
     EMPTY = "Empty"
     ONGOING = "Ongoing"

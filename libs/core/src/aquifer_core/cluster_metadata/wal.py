@@ -1,4 +1,19 @@
-"""Values and ports of the write-ahead log (WAL) files that hold the records of diskless topics."""
+"""Values and ports of the write-ahead log (WAL) files that hold the records of diskless topics.
+
+A broker uploads a file under the current *WAL epoch*, and then commits the file's batches to their
+partitions. The *floor* follows three epochs behind and never falls, and a file at or below it can
+no longer be committed. A file of leader-based topics enters the `WalCatalog` when its broker
+registers it or a scan finds it, and each partition in the file then *pins* it. A leader's
+`WalReport` releases its partition's pins on the files up to the floor that its log no longer refers
+to. A manager deletes a file that is at or below the floor and has no pins. The files of coordinated
+topics are not in the catalog. They are deleted a whole epoch at a time, once every shard's floor
+has reached that epoch and no partition needs it.
+
+Without the floor, a file that nothing refers to could be deleted just before a late commit refers
+to it. The cost is that a commit which comes too late is refused, so its producer must send the
+records again. Files are also shared, so one untiered batch keeps a whole file, and in a coordinated
+topic a whole epoch. docs/internals/wal.md has the rules.
+"""
 
 import re
 from collections.abc import AsyncIterator, Sequence

@@ -16,6 +16,16 @@ _STATES: Final = ("copying", "sealed")
 class Linked(NamedTuple):
     """The link of a topic that takes no writes yet.
 
+    A linked topic is *copying* while the link's manager adds segments to it. It has no logs in the
+    journal, and clients can only read it. A promotion *seals* the topic in one transaction, which
+    ends the copying and starts the logs in the journal after the last segments. The manager then
+    stores a cluster manifest and *opens* the topic, which removes this state from its configs and
+    leaves an ordinary coordinated topic.
+
+    Sealing and opening are separate steps so that a rebuild never takes a topic with records of its
+    own for a copy. The cost is that producers must wait until the bucket has that manifest. See
+    docs/internals/links.md.
+
     Attributes:
         is_sealed: Copying has ended, and the topic has its logs in the journal. It becomes writable once the bucket records that.
     """

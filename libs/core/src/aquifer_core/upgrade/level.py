@@ -3,6 +3,12 @@
 The metadata database stores one level. Each process reports the highest level that it supports, and the metadata service raises the
 stored one once all of them support a higher one. The level never falls, so a process below it is refused.
 
+A new cluster starts at the latest level. During a rolling upgrade the level stays at that of the
+previous release, so the upgraded processes store and send nothing that the others would misread.
+The cost is that one old process keeps the new behaviour off for the whole cluster, and that no
+process can return to the previous release once the level has risen.
+`aquifer_metadata.domain.roster.level` decides which processes count.
+
 To add a stored format or a call that the previous release would misread, add a level with a predicate, and use the new thing only
 where the predicate holds. The levels of a release are fixed once it is out.
 """

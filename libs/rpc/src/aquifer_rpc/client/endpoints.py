@@ -21,7 +21,15 @@ _FORGIVEN_S: Final = 60.0
 
 
 class Health(IntEnum):
-    """What is known of a replica, from the best to the worst."""
+    """What is known of a replica, from the best to the worst.
+
+    A replica starts as DOUBTFUL. A failed call or probe *marks it down* to the state that describes
+    the failure, and begins a *hold*. A successful probe makes the replica DOUBTFUL during the hold
+    and WORKING after it; a sole replica becomes WORKING at once. If a replica fails again within a
+    minute of the hold's end, its next hold is twice as long, up to 30 seconds. The hold keeps calls
+    away from a replica that works only now and then. The cost is that a replica which has really
+    recovered ranks below the working ones until its hold ends.
+    """
 
     WORKING = 0
     DOUBTFUL = 1

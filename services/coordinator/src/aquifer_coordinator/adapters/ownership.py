@@ -63,7 +63,25 @@ class _Move(NamedTuple):
 
 
 class Ownership:
-    """Holds this process's shard leases, and is a standby for some other shards. An async context manager."""
+    """Holds this process's shard leases, and is a standby for some other shards.
+
+    This process *owns* a shard, *follows* it as its standby, or ignores it. Every second, one
+    *claim* renews the process's leases and asks for the followed shards, which it gets once their
+    leases have ended. All coordinators compute the same plan, which names each shard's standby; a
+    sole shard is followed by all but its owner. A standby reads the journal as it grows, so that a
+    takeover has little left to read. A new lease begins a `Term`. The owner ends the term if the
+    lease has ended, if the database lacks rounds that it had, or if the plan moves the shard to a
+    standby that is ready. It also yields to another coordinator if brokers cannot reach it, or if
+    acknowledgements wait for the mirror while it has an *impediment*, such as an unusable storage
+    service.
+
+    Only a lease in the database makes an owner, and every round is checked against that lease. So
+    coordinators need not talk to each other, and plans that disagree cannot give a shard two
+    writers. The cost is that a crashed owner's shards are not served until its leases expire, and
+    that no shard takes writes while the database is down. See docs/internals/coordinator.md.
+
+    This class is an async context manager.
+    """
 
     def __init__(
         self,

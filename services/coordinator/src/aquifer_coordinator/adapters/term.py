@@ -32,6 +32,13 @@ _HANDOVER_STEP_S: Final = 2.0
 class Term:
     """Takes a shard over and keeps its journal, until the lease is lost or given up.
 
+    A term begins with the *takeover*, which compares the journal with its mirror and replays the
+    rounds since the last checkpoint. A failed takeover is retried, and after a successful one the
+    shard *serves*. The term is *over* once the lease is lost or the owner steps down. Requests then
+    fail, and only the mirror is still written, until `stop`. An ended term is never resumed,
+    because its memory may hold decisions that did not reach the journal. The cost is that even the
+    same process needs a new takeover to serve the shard again.
+
     Attributes:
         shard: None until the journal is replayed.
         settled: Set once the shard serves, or has failed to.

@@ -58,8 +58,18 @@ class _RoundWrite:
 class ShardJournal:
     """Makes the sequencer's decisions durable.
 
+    A *round* holds the decisions of one database commit. It is *open* while the sequencer adds to
+    it, *closed* once its write begins or it is full, and *written* once the database has confirmed
+    it. One round is written at a time, so the decisions that arrive meanwhile share the next
+    commit. A written round is *mirrored* to the bucket, and only then *checkpointed*, after which a
+    new owner need not replay it.
+
     A round is *revealed* when its requests get their results and brokers get its entries. If the database is known to survive the loss
     of its machine, that happens once it has the round. Otherwise the mirror must have the round too, and later rounds are written meanwhile.
+
+    Nothing is revealed earlier, so no client sees an offset that the next owner would assign again.
+    The cost is that every result waits for a commit, and with an unprotected database also for an
+    upload. docs/internals/coordinator.md has the rules.
 
     Supervised loops repeat `write`, `mirror.flush` and `checkpoint`, which each resume where they failed.
 

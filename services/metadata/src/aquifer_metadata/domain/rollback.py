@@ -105,7 +105,22 @@ class _ForeignCall(NamedTuple):
 
 
 class RollbackDetector:
-    """Compares the database with the positions of this process and its callers. Concurrent callers share statements."""
+    """Compares the database with the positions of this process and its callers.
+
+    A *position* is a rising number under a *writer*, a name that a process of this service chooses
+    at random. The database is trusted while it has every position of its own cluster that this
+    process or a caller has seen. If it lacks one, the detector marks it as *outdated*, and the
+    service refuses requests other than those of a recovery. Only a rebuild ends that state, and it
+    accepts all earlier positions. A position of another cluster is *foreign*, and only its caller
+    is refused, so that one wrong endpoint cannot stop a healthy cluster.
+
+    The writer is needed because a database that went back can reach the same number again, but not
+    under the same writer. The cost is a second commit for most changes, and that the detector of a
+    restarted service notices no loss until a process that saw the lost commits calls it. See
+    "Callers keep the database's position" in docs/internals/decisions.md.
+
+    Concurrent callers share statements.
+    """
 
     def __init__(self, store: PositionStore, clock: Clock) -> None:
         self._store = store

@@ -14,12 +14,24 @@ _ABSENCE_S: Final = 60.0
 class Standing:
     """One broker's standing in its cluster.
 
+    A broker is *held back*, *serving* or *established*, and starts held back. Its *differences* are
+    what all established brokers offer clients and it lacks, such as a listener or a user's
+    password. It becomes established when a comparison finds no differences. If no established
+    broker is alive, it becomes established once a client has used it; a broker that had differed
+    must also wait a minute for the others to return. A serving broker takes work without being
+    established, because of one of the first two exceptions below, or because no established broker
+    has answered the comparison of users.
+
     A broker that differs is held back, so that a slip in its file harms no client. Three exceptions keep the cluster going:
 
     - Only brokers that clients have used set the standard. Where there are none, every broker serves.
     - It serves while the differing brokers outnumber the established ones, and those have become fewer. That is the second half of
       a rolling restart. Merely adding brokers, however many, does not do it.
     - Once established, it is never judged again, so a change of files moves nothing.
+
+    The cost is that a deliberate removal looks like a mistake, so a rolling restart that removes a
+    listener leaves up to half of the brokers held back. See "A new broker judges itself" in
+    docs/internals/decisions.md.
 
     Attributes:
         is_held_back: It must stay withdrawn.

@@ -53,6 +53,20 @@ Reserve = Callable[[int], None]
 class HeartbeatGroup:
     """A consumer or share group, whose members converge on a target assignment, each at its own pace.
 
+    The *target* is the assignment that the broker computes for the whole group (KIP-848). When the
+    members, their subscriptions or the subscribed topics change, the broker computes a new target
+    and raises the group epoch. Each member *reconciles* in its own heartbeats. It first revokes the
+    partitions outside its target, and stays in its old epoch until it reports that it no longer
+    owns them. It then takes the group epoch, and gets each partition of its target once no other
+    member holds that partition. A member is removed if its session expires, or if a revocation
+    outlasts its rebalance timeout.
+
+    The group's state follows from its members. It is Empty without members, Assigning while the
+    target is outdated, Reconciling while a member lacks the group epoch or its target, and
+    otherwise Stable. A share group with members is always Stable. No step waits for the whole
+    group, so a slow member delays only the partitions that it holds. The cost is that a partition
+    which moves has no consumer from its revocation until the new owner's next heartbeat.
+
     In a consumer group a partition is assigned only after its previous owner has released it. Share
     groups skip that step. Methods raise `GroupError` before they change anything.
 

@@ -41,6 +41,22 @@ _AfterSave = Callable[[ErrorCode, int], None]
 class Group:
     """A consumer group: Empty, PreparingRebalance, CompletingRebalance, Stable or Dead.
 
+    A *generation* is one agreed set of members, whose leader computes the assignments. The group
+    enters PreparingRebalance when a member joins, leaves, times out or changes its protocols, and
+    when the leader of a Stable group rejoins. It then holds back the JoinGroup responses until all
+    members have rejoined or the rebalance timeout has passed; a group that was Empty waits for the
+    initial delay instead. The next generation lacks the dynamic members that have not rejoined. It
+    begins in CompletingRebalance, or in Empty if no member is left. The group becomes Stable once
+    the leader's SyncGroup has brought the assignments and a durable group has stored them. If that
+    write fails, or a member misses the SyncGroup deadline, the group rebalances again. A static
+    member that restarts with the same protocol and topics leaves a Stable group as it is. Dead is
+    final, and means that this coordinator has dropped the group, as after a deletion or a move.
+
+    Assignments are stored before any member sees them, so the next coordinator can continue the
+    generation and members keep their partitions. Sessions and a rebalance in progress are only in
+    memory, so heartbeats write nothing. The cost is that no rebalance completes while the metadata
+    service is down. See "Groups are stored in PostgreSQL" in docs/internals/decisions.md.
+
     Attributes:
         empty_since_ms: When it last became empty, by `clock`, which is used for no deadline.
         unsaved: The newest record, until it is durable.

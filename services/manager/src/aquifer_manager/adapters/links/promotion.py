@@ -42,6 +42,20 @@ _MAX_LOOK_S: Final = 10.0
 class Promotion:
     """One request for a promotion, for a dry run, or to catch up.
 
+    A *look* is one reading of the source, and an *item* is something that stands in the way.
+    `advance` follows each look. A promotion waits while there are items about the topics' logs, and
+    is *ripe* while there are none. The next look then also reads the configs, groups and ACLs. If
+    that leaves no item that the operator has not accepted, and a last comparison finds the logs
+    unchanged, the topics are *sealed*. A dry run seals nothing, and a request to catch up only
+    waits for the decided records that the source had at the first look. A forced promotion goes on
+    copying for up to ten seconds, then seals what it has and records what it leaves behind.
+
+    Unless the promotion is forced, the deciding look follows one that found the logs complete, so
+    the configs, groups and ACLs are read after the last records have arrived. The cost is that the
+    source's clients must stay stopped for several looks. A request lapses unless the command
+    repeats it, so an abandoned command does not seal topics much later. See "A promotion" in
+    docs/internals/links.md.
+
     Attributes:
         is_ripe: Nothing has stood in the way at the last look. The next one also reads the configs, groups and ACLs, and decides.
         review: What the last such look has found; None before it, and while the next one is being prepared.

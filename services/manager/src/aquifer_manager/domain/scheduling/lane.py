@@ -72,6 +72,17 @@ class TaskGate(Protocol):
 class TaskLane:
     """A set of tasks that run repeatedly; never two runs of one task at a time.
 
+    A task is *scheduled* for a due time, *running*, *idle* or *paused*. A due task starts when one
+    of the lane's slots is free, and its run decides what follows. The task is due again at once if
+    it has more work, after a backoff if it has failed, and otherwise after the interval or the
+    delay that the run names. A finished task is dropped. A run that reports `Idle` makes the task
+    idle, unless an input changed during the run. A task that comes due while the gate blocks it is
+    paused: it leaves the queue until `due_now` or `run_now` brings it back.
+
+    The idle state lets a manager have many quiet partitions without running their tasks at every
+    interval. The cost is that a missed change goes unnoticed until the sweep reaches the task,
+    which can take about 120 intervals.
+
     A failed task is always scheduled again, whatever it raised. A task that was removed while it ran is dropped when that run ends.
     The oldest due task goes first, so none starves. Runs begin in an empty context: each is the root of its own trace.
 

@@ -1,6 +1,17 @@
-"""Decides when a conversion enters its next phase. docs/internals/conversion.md explains the phases.
+"""Decides when a conversion enters its next phase.
 
-The two phases that hold producers up have a time limit. An attempt that exceeds it is given up, and the next gets twice as long.
+An *attempt* passes through four phases. WAITING ends after the retry delay. TIERING ends when every
+leader has reported that it has tiered what it had when the phase began. DRAINING admits no new
+transactions, and ends when no unfinished one includes the topic. SEALED admits no records, and ends
+when every leader has reported that its whole log is tiered. The topic then becomes coordinated. A
+phase is completed only while a coordinator runs and the brokers support conversion, and nothing
+changes during a recovery or while the conversion awaits confirmation.
+
+Most of the log is tiered while producers still write, so that they wait only for the rest. DRAINING
+and SEALED hold producers up, and therefore have a time limit. An attempt that exceeds it returns to
+WAITING, and the next gets twice as long, up to 30 seconds. A TIERING phase that ends after the
+limit begins again, and also counts as a failed attempt. The cost is that producers can be held up
+by several attempts before one succeeds. docs/internals/conversion.md has the rules.
 """
 
 from dataclasses import replace

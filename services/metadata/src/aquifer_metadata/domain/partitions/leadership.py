@@ -4,9 +4,23 @@ Invariant: every ISR member holds every committed record. A replica that may hav
 leaves the ISR even if it is the last member. The next leader is then chosen by comparing logs, as
 in the unclean recovery of KIP-966.
 
-Such a leader, and an only replica that may have lost records, is `leader_recovering` (KIP-704): it
-takes no writes until it has reported the offset at which its log resumes. The state belongs to the
-partition, so it outlasts crashes and further elections.
+A leader keeps its partition until it loses its lease, its replica goes offline, it registers again,
+or an election or a reassignment moves the leadership. The first *available* ISR member, one that
+has a lease and is not offline, is then elected. If none is available, the partition has no leader
+and waits in one of two states. While the ISR has members, it waits for one of them to return with
+all its records. Once the ISR is empty, it waits for the log ends of the available replicas and of
+every replica that may have the best log. The log with the highest leader epoch wins, and among
+those the longest. An unclean election waits only for the available replicas. Every change of the
+leader raises the leader epoch.
+
+Logs are compared because brokers acknowledge records from the page cache, so when all replicas
+crash together, the last ISR member is no more likely to be complete than the others. The cost is
+that one former member which does not return keeps the partition offline until an unclean election.
+See "Logs are compared when no replica is known to be complete" in docs/internals/decisions.md.
+
+A leader that was chosen by comparing logs, and an only replica that may have lost records, is
+`leader_recovering` (KIP-704): it takes no writes until it has reported the offset at which its log
+resumes. The state belongs to the partition, so it outlasts crashes and further elections.
 
 A broker that lacks the log that `directories` names reports its replica as missing, and does not begin it again. Once a
 leader has flushed its own log, the replica is released, and is refilled from there. Until then a power cut can take records

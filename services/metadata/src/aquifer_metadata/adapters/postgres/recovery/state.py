@@ -17,6 +17,19 @@ from aquifer_metadata.adapters.postgres.tables import broker, cluster_recovery
 class RecoveryState:
     """Progress of exports and of a recovery.
 
+    The database is *current*, *outdated* or *recovering*. It becomes outdated when a database
+    position, a stored manifest, the journal's mirror or a broker's log proves that it has lost
+    commits. A rebuild's restore clears that mark and fills `awaited_brokers`, which makes the
+    database recovering. No broker can register in that state. A broker leaves the list by reporting
+    its logs, and the journal leaves it when its rebuild is stored. The transaction that empties the
+    list assigns the partitions, and makes the database current. A database that serves only Apache
+    Kafka goes directly from outdated to current once its segments are rebuilt.
+
+    A recovery waits for the brokers because the manifest can miss topics and replicas, and brokers
+    would set aside the logs that it misses. The cost is that one absent broker blocks the recovery
+    until the operator leaves it out. See "Recovery waits for every broker" in
+    docs/internals/decisions.md.
+
     Attributes:
         manifest_sequence: The number of the last export. A stored manifest with a higher one proves that the database lost commits.
         outdated: The database was found to have lost commits, and no rebuild has followed.

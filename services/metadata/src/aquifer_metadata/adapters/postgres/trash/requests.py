@@ -79,7 +79,21 @@ _ACCEPTED: Final = text(
 
 @dataclass(frozen=True, slots=True)
 class SqlTrashRequests:
-    """Implements `TrashRequests`."""
+    """Implements `TrashRequests`.
+
+    A request is a restore or an erasure of one topic's deleted records. It is *open* until it is
+    *finished*. An open request is *due* after `submit`, and again whenever it has not been updated
+    for ten seconds. A storage service takes a due request by updating it, and further updates renew
+    this lease. Every write raises the revision, and an update must name the current one, so only
+    one of two services can continue. A restore reserves its new topic when it is submitted, and is
+    *served* by the update that reports the restored partitions, which creates the topic for broker
+    nodes. The storage service finishes a request when the work is done or refused. After any other
+    error, the request stays open and becomes due again.
+
+    A request is a row so that it finishes even if its command is interrupted or its storage service
+    dies. The cost is that every step must be safe to repeat, and that the next attempt waits for
+    the lease to end. See "Restores and erasures" in docs/internals/decisions.md.
+    """
 
     _database: Database
     _signal: ChangeSignal
