@@ -6,6 +6,7 @@ from contextlib import closing
 from dataclasses import replace
 
 import pytest
+from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.transitions import LAST_EPOCH
 from aquifer_core.cluster_metadata.topology import NewTopic
@@ -165,18 +166,25 @@ async def test_a_producer_recovers_from_a_timeout(start_broker, protocol):
     assert await read_committed(bootstrap(node), "t") == [b"a"]
 
 
-async def test_a_marker_between_verification_and_append_rejects_the_batch(broker):
+async def test_a_marker_between_verification_and_append_rejects_the_batch(broker, monkeypatch):
     """DL-44"""
     await create(broker, "t", 1)
     producer = await new_producer(broker)
     await producer.send("t", b"a")
     log = broker.services.logs.get("t", 0)
-    # Holds both appends back, the marker first.
+    origins, append = [], log.append
+
+    async def note_append(records, *, origin, **options):
+        origins.append(origin)
+        return await append(records, origin=origin, **options)
+
+    monkeypatch.setattr(log, "append", note_append)
+    # Holds both appends back, the marker first. Background work may wait for this lock too.
     async with log._restructuring:
         assert not await producer.end(commit=False)
-        await eventually(lambda: len(log._restructuring._waiters) == 1)
+        await eventually(lambda: AppendOrigin.COORDINATOR in origins)
         late = asyncio.create_task(producer.produce("t", b"late"))
-        await eventually(lambda: len(log._restructuring._waiters) == 2)
+        await eventually(lambda: AppendOrigin.CLIENT in origins)
     assert await late is ErrorCode.invalid_txn_state
     assert log.last_stable_offset == log.log_end_offset == 2
 
