@@ -1,7 +1,7 @@
 """Overload slows a cluster with default settings down, and never stops it.
 
-Each test offers far more than the cluster serves, with clients that each ask again as soon as they have an answer. Small machines
-saturate the broker first, so the other stages are made the bottleneck by narrowing them.
+Each test measures the capacity with clients that wait for their answers, and then offers ten times as much with clients that do not.
+Small machines saturate the broker first, so the other stages are made the bottleneck by narrowing them. `-s` shows the rates.
 """
 
 import asyncio
@@ -15,13 +15,14 @@ import psutil
 import pytest
 from aquifer_standalone.stack import STATELESS, Stack, StackSettings
 from bench.load import create_topic
-from fixtures.clients import crowd as clients
-from fixtures.clients.crowd import PARTITIONS, TOPIC, crowd
+from fixtures.clients import operations
+from fixtures.clients.crowd import crowd, flood
+from fixtures.clients.operations import PARTITIONS, TOPIC
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 
-SECONDS, RECOVERY_S, MOST_MB = 40, 30, 700
+MEASURING_S, SECONDS, RECOVERY_S, EXCESS, MOST_MB = 20, 40, 30, 10, 700
 LOST_LEASES = ("lease_lost", "broker_leases_expired", "shard_lost", "broker_withdr", "Traceback")
 SERVICES = ("broker-1", "metadata", "coordinator", "storage", "manager")
 
@@ -66,8 +67,12 @@ class Cluster:
             process.send_signal(signal.SIGCONT)
 
     async def overload(self, operation, count):
-        """Runs a crowd, and returns the stages that `status` names in its second half."""
-        offered = asyncio.create_task(crowd(operation, self.port, count, SECONDS))
+        """Offers ten times the capacity, and returns the stages that `status` names in the second half of that time."""
+        capacity = (await crowd(operation, self.port, count, MEASURING_S)).served_per_s
+        assert capacity
+        offered = asyncio.create_task(
+            flood(operation, self.port, count, SECONDS, per_s=EXCESS * capacity)
+        )
         await asyncio.sleep(SECONDS / 2)
         findings, peak_mb = [], Counter()
         while not offered.done():
@@ -77,8 +82,15 @@ class Cluster:
                 for name in SERVICES
             }
             await asyncio.wait([offered], timeout=5)
-        times_s, errors = offered.result()
-        assert len(times_s) > errors.total(), errors
+        outcome = offered.result()
+        print(  # noqa: T201
+            f"capacity {capacity:.0f}/s, offered {outcome.offered / SECONDS:.0f}/s,",
+            f"served {outcome.served_per_s:.0f}/s; {outcome.errors}; MB: {peak_mb}",
+        )
+        # Clients that connect last have not sent their share of the last second.
+        assert outcome.offered > 0.9 * EXCESS * capacity * SECONDS
+        assert outcome.served_per_s
+        assert len(outcome.times_s) > outcome.errors.total(), outcome.errors
         assert max(peak_mb.values()) < MOST_MB, peak_mb
         assert {finding["code"] for finding in findings} <= {"bottleneck"}, findings
         return {finding["subject"] for finding in findings}
@@ -86,10 +98,10 @@ class Cluster:
     async def assert_recovers(self):
         async def is_normal():
             assert not await self.findings()
-            for operation in (clients.commits, clients.small_batches):
-                times_s, errors = await crowd(operation, self.port, 1, 2)
-                assert times_s
-                assert not errors
+            for operation in (operations.commits, operations.small_batches):
+                outcome = await crowd(operation, self.port, 1, 2)
+                assert outcome.times_s
+                assert not outcome.errors
             return True
 
         await eventually(is_normal, timeout_s=RECOVERY_S, interval_s=1)
@@ -130,18 +142,18 @@ async def cluster(tmp_path):
 @pytest.mark.parametrize(
     ("operation", "count"),
     [
-        (clients.commits, 10_000),
-        (clients.metadata_requests, 10_000),
-        (clients.transactions, 3_000),
-        (clients.producer_ids, 3_000),
-        (clients.group_changes, 3_000),
-        (clients.share_acknowledgements, 1_000),
+        (operations.commits, 10_000),
+        (operations.metadata_requests, 10_000),
+        (operations.transactions, 3_000),
+        (operations.producer_ids, 3_000),
+        (operations.group_changes, 3_000),
+        (operations.share_acknowledgements, 1_000),
     ],
     ids=lambda value: getattr(value, "__name__", None),
 )
 async def test_no_kind_of_request_stops_the_cluster(cluster, operation, count):
-    if operation is clients.share_acknowledgements:
-        await crowd(clients.small_batches, cluster.port, 500, 10)
+    if operation is operations.share_acknowledgements:
+        await crowd(operations.small_batches, cluster.port, 500, 10)
     # The clients, the broker and the services may fill a small machine together before one of them is saturated.
     assert await cluster.overload(operation, count) <= {"broker", "metadata"}
     await cluster.assert_recovers()
@@ -150,35 +162,34 @@ async def test_no_kind_of_request_stops_the_cluster(cluster, operation, count):
 @pytest.mark.parametrize(
     ("service", "operation", "count"),
     [
-        ("metadata", clients.commits, 3_000),
-        ("coordinator", clients.small_batches, 1_000),
-        ("storage", clients.large_batches, 300),
+        ("metadata", operations.commits, 3_000),
+        ("coordinator", operations.small_batches, 1_000),
+        ("storage", operations.large_batches, 300),
     ],
     ids=lambda value: getattr(value, "__name__", None),
 )
 async def test_status_names_a_service_that_is_short_of_cpu(cluster, service, operation, count):
-    await crowd(
-        operation, cluster.port, count, 8
-    )  # A group's first commit also needs a cluster manifest.
+    # A group's first commit also needs a cluster manifest.
+    await crowd(operation, cluster.port, count, 8)
     async with cluster.starved(service):
         assert await cluster.overload(operation, count) - {"broker"} == {service}
     await cluster.assert_recovers()
 
 
 async def test_status_names_a_saturated_broker(cluster):
-    assert await cluster.overload(clients.small_batches, 5_000) == {"broker"}
+    assert await cluster.overload(operations.small_batches, 5_000) == {"broker"}
     await cluster.assert_recovers()
 
 
 async def test_status_names_a_narrow_link_to_the_store(cluster):
     cluster.store.limit(256 << 10)
-    assert await cluster.overload(clients.large_batches, 300) == {"object store"}
+    assert await cluster.overload(operations.large_batches, 300) == {"object store"}
     cluster.store.limit(None)
     await cluster.assert_recovers()
 
 
 async def test_status_names_a_slow_database(cluster):
     cluster.database.delay(30)
-    assert await cluster.overload(clients.commits, 5_000) - {"broker"} == {"database"}
+    assert await cluster.overload(operations.commits, 5_000) - {"broker"} == {"database"}
     cluster.database.delay(0)
     await cluster.assert_recovers()

@@ -17,19 +17,20 @@ from aquifer_standalone.supervisor import Supervisor
 from bench.kafka.sides import cpu_s_of
 from bench.load import create_topic
 from confluent_kafka import Consumer, Producer, TopicPartition
-from fixtures.clients import crowd as clients
-from fixtures.clients.crowd import PARTITIONS, TOPIC, crowd
+from fixtures.clients import operations
+from fixtures.clients.crowd import crowd
+from fixtures.clients.operations import PARTITIONS, TOPIC
 from rich.console import Console
 
 _SECONDS, _AUTO_COMMIT_S = 10, 5
 _PARTS = ("broker-1", "coordinator", "metadata", "postgres")
 _LOADS = {
-    "commit_1": (clients.commits, 1),
-    "commit_20": (clients.commits, 20),
-    "commit_500": (clients.commits, 500),
-    "commit_2000": (clients.commits, 2_000),
-    "transaction_50": (clients.transactions, 50),
-    "transaction_500": (clients.transactions, 500),
+    "commit_1": (operations.commits, 1),
+    "commit_20": (operations.commits, 20),
+    "commit_500": (operations.commits, 500),
+    "commit_2000": (operations.commits, 2_000),
+    "transaction_50": (operations.transactions, 50),
+    "transaction_500": (operations.transactions, 500),
 }
 
 
@@ -85,19 +86,18 @@ async def measure_broker(bootstrap, pids):
     port, figures = int(bootstrap.rpartition(":")[2]), {}
     await asyncio.to_thread(_create_internal_topics, bootstrap)
     for name, (operation, count) in _LOADS.items():
-        await crowd(
-            operation, port, count, _SECONDS / 2
-        )  # It warms up, and makes the first writes.
+        # This warms up, and makes the first writes.
+        await crowd(operation, port, count, _SECONDS / 2)
         before_s = {process: cpu_s_of(pid) for process, pid in pids.items()}
-        times_s, errors = await crowd(operation, port, count, _SECONDS)
+        outcome = await crowd(operation, port, count, _SECONDS)
         used_ms = {
-            process: 1000 * (cpu_s_of(pid) - before_s[process]) / len(times_s)
+            process: 1000 * (cpu_s_of(pid) - before_s[process]) / len(outcome.times_s)
             for process, pid in pids.items()
         }
         figures |= {
-            f"{name}_per_s": len(times_s) / _SECONDS,
-            f"{name}_errors": errors.total(),
-            f"{name}_p50_ms": 1000 * statistics.median(times_s),
+            f"{name}_per_s": len(outcome.times_s) / _SECONDS,
+            f"{name}_errors": outcome.errors.total(),
+            f"{name}_p50_ms": 1000 * statistics.median(outcome.times_s),
             f"{name}_cpu_ms": sum(used_ms.values()),
             **{f"{name}_{process}_cpu_ms": used_ms[process] for process in used_ms.keys() & _PARTS},
         }

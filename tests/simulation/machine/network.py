@@ -6,6 +6,8 @@ import socket
 from collections import deque
 from functools import partial
 
+from aquifer_broker.protocol import channel
+
 from simulation.machine.world import Pipe, Process, world
 
 
@@ -142,6 +144,9 @@ class _End(asyncio.Transport):
 
     abort = shutdown = close
 
+    def is_closed_by_peer(self):
+        return self._is_closing or None in self._received
+
     def is_closing(self):
         return self._is_closing
 
@@ -206,6 +211,7 @@ def _remove_reader(self, listener):
 
 
 def install():
+    channel._is_closed_by_peer = _End.is_closed_by_peer
     socket.create_server = _Listener
     socket.gethostname = socket.getfqdn = lambda: world.running.host
     Process.create_connection = _create_connection

@@ -46,6 +46,19 @@ def test_a_large_frame_between_small_ones_is_received_in_place() -> None:
     assert decoder.partial_frame_bytes == 0
 
 
+@given(sizes=st.lists(st.sampled_from([0, 100, 2044, 2045, 5000, 65532, 65533]), max_size=8))
+def test_frames_around_the_sizes_of_the_chunk_come_out_whole(sizes):
+    payloads = [bytes([number]) * size for number, size in enumerate(sizes)]
+    assert feed(FrameDecoder(100_000), framed(*payloads)) == payloads
+
+
+@pytest.mark.parametrize(("size", "most"), [(60, 32), (1000, 16)])
+def test_a_backlog_of_small_frames_stays_in_the_socket(size, most):
+    decoder = FrameDecoder(100_000)
+    feed(decoder, framed(bytes(90_000), *[bytes(size)] * 1000))
+    assert len(decoder.buffer()) == most * (4 + size)
+
+
 def test_frames_stay_valid_while_the_decoder_continues() -> None:
     decoder = FrameDecoder(1000)
     data = framed(b"first")

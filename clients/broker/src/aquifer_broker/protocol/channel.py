@@ -39,7 +39,7 @@ class Dispatch(Protocol):
     def __call__(
         self, frame: memoryview, client: Client
     ) -> Awaitable[Reply | Deferred[Reply] | None]:
-        """Returns the response, or None if there is none (Produce with acks=0). An `AquiferError` closes the connection."""
+        """Returns the response, or None for Produce with acks=0 and for a dropped request. An `AquiferError` closes the connection."""
         ...
 
 
@@ -270,6 +270,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
             self._release_request()
             if self._login_deadline is not None and client.principal is not None:
                 self._logged_in()
+            if reply is not None and self._has_hung_up():
+                client.has_given_up = True
             if isinstance(reply, Reply) and not self._pending:
                 await self._send(reply)
             elif reply is not None:
@@ -301,7 +303,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         """
         client = self._client
         while (left_s := client.muted_until_s - time.monotonic()) > 0:
-            if self._is_draining or client.gone or self._has_hung_up():
+            if self._is_draining or self._has_hung_up():
                 break
             self._arrived.clear()
             with suppress(TimeoutError):
@@ -310,15 +312,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
         client.muted_until_s = 0.0
 
     def _has_hung_up(self) -> bool:
-        """Whether the client has closed a paused connection, which the transport does not notice by itself."""
-        if not self._paused:
-            return False
-        connected = self._transport.get_extra_info("socket")
-        if connected is None or connected.fileno() < 0:
-            return True
-        poll = select.poll()
-        poll.register(connected.fileno(), _HANG_UP)
-        return bool(poll.poll(0))
+        """Whether the client has closed the connection. A paused transport does not notice that by itself."""
+        return self._client.gone or (self._paused and _is_closed_by_peer(self._transport))
 
     async def _wait_for_pending(self, max_weight: int) -> None:
         while self._pending_weight > max_weight:
@@ -350,9 +345,14 @@ class KafkaChannel(asyncio.BufferedProtocol):
             self._flush()
         await self._drained.wait()
 
+    @property
+    def _is_heard(self) -> bool:
+        """Whether responses are sent. A failed write would discard the requests that are still in the socket."""
+        return not (self._client.gone or self._client.has_given_up)
+
     def _flush(self) -> None:
         buffers, self._gathered, self._gathered_bytes = self._gathered, [], 0
-        if buffers and not (self._client.gone or self._transport.is_closing()):
+        if buffers and self._is_heard and not self._transport.is_closing():
             self._transport.writelines(buffers)
 
     async def _send(self, reply: Reply) -> None:
@@ -361,7 +361,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         try:
             if sum(map(len, reply.buffers)) > _LARGE_REPLY_BYTES:
                 await self._send_in_slices(reply)
-            elif not self._client.gone:
+            elif self._is_heard:
                 self._transport.writelines(reply.buffers)
                 await self._drained.wait()
         finally:
@@ -371,7 +371,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
     async def _send_in_slices(self, reply: Reply) -> None:
         for piece in slices_of(reply.buffers, _SLICE_BYTES):
             await self._server.turns.next()
-            if self._client.gone:
+            if not self._is_heard:
                 return
             self._transport.writelines(piece)
             await self._drained.wait()
@@ -391,6 +391,15 @@ class KafkaChannel(asyncio.BufferedProtocol):
             self._touch()
             self._paused = False
             self._transport.resume_reading()
+
+
+def _is_closed_by_peer(transport: asyncio.Transport) -> bool:
+    connected = transport.get_extra_info("socket")
+    if connected is None or connected.fileno() < 0:
+        return True
+    poll = select.poll()
+    poll.register(connected.fileno(), _HANG_UP)
+    return bool(poll.poll(0))
 
 
 def _weight(reply: Reply | Deferred[Reply]) -> int:

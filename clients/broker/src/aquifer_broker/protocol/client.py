@@ -62,6 +62,7 @@ class Client:
     Attributes:
         failed_fetches: consecutive fetches that failed or were throttled without records.
         gone: the connection is closed.
+        has_given_up: it has hung up without waiting for a response, so it will read no later one either.
         long_polls_ended: long polls should return now, because the client disconnected, the broker is
             stopping, or others wait for the memory of this request.
         is_broker: another broker has authenticated itself on this connection.
@@ -85,6 +86,7 @@ class Client:
         "expires_s",
         "failed_fetches",
         "gone",
+        "has_given_up",
         "host",
         "is_broker",
         "is_rejected",
@@ -111,6 +113,7 @@ class Client:
         self.expires_s = math.inf
         self.is_rejected = False
         self.gone = False
+        self.has_given_up = False
         self.failed_fetches = 0
         self.is_broker = False
         self.asked_versions = False

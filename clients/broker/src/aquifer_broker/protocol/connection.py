@@ -5,10 +5,9 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from typing import Final
 
-from aquifer_broker.protocol.framing import FrameDecoder
+from aquifer_broker.protocol.framing import FRAMES_PER_READ, FrameDecoder
 from aquifer_broker.protocol.request_budget import Claim, RequestBudget
 
-_MAX_QUEUED_FRAMES: Final = 16
 _MAX_QUEUED_BYTES: Final = 4 * 1024 * 1024
 _PROGRESS_STEPS: Final = 16
 """Progress is measured in parts of the request, so that a trickle cannot extend it without end."""
@@ -65,7 +64,7 @@ class ConnectionState:
         """Whether the socket should be read."""
         return (
             self._may_read
-            and len(self._queue) < _MAX_QUEUED_FRAMES
+            and len(self._queue) < FRAMES_PER_READ
             and self._queued_bytes < _MAX_QUEUED_BYTES
         )
 

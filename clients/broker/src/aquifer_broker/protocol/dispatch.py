@@ -104,7 +104,14 @@ class Dispatcher:
         self._next_log_s = 0.0
 
     async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
-        """Decodes a request, calls its handler and encodes the response. A connection that has used up its time slice then waits for a turn."""
+        """Decodes a request, calls its handler and encodes the response.
+
+        A connection that has used up its time slice then waits for a turn. The requests of a client
+        that has given up are dropped, or an overload would outlast its cause. Produce
+        with acks=0 is still served, because its producer will not send it again.
+        """
+        if client.has_given_up and int.from_bytes(frame[:2]) != ApiKey.PRODUCE:
+            return None
         pace = Pace(self._pacer, client)
         if not (client.is_broker or self._intake.is_open):
             await self._intake.wait(pace.sender)
@@ -130,6 +137,8 @@ class Dispatcher:
         request = _quickly_decoded(frame)
         if request is None:
             request = await pace.in_thread(partial(_decoded, frame))
+        if pace.client.has_given_up and request.body.acks:
+            return None
         api_key = request.api_key
         if api_key in _READ_ONLY:
             pace.is_read_only = True

@@ -11,6 +11,7 @@ CHUNK_BYTES: Final = 64 * 1024
 ORDINARY_FRAME_BYTES: Final = 2 * 1024 * 1024
 """Twice what producers send at most by default."""
 _FIRST_CHUNK_BYTES: Final = 2 * 1024
+FRAMES_PER_READ: Final = 16
 
 
 class FrameTooLargeError(InvalidRequestError):
@@ -23,6 +24,9 @@ class FrameDecoder:
     The caller writes received bytes into `buffer()` and calls `advance`. Small frames are sliced from one
     reused chunk. A frame that overflows the chunk moves to a buffer of its own, and the rest of it is
     received there without copying. So announcing a large frame costs no memory.
+
+    A read has room for `FRAMES_PER_READ` frames like the last one, and for 2 KiB at least. A backlog
+    of small frames thus stays in the socket, where it holds its sender back.
     """
 
     __slots__ = (
@@ -30,6 +34,7 @@ class FrameDecoder:
         "_filled",
         "_frame",
         "_frame_filled",
+        "_last_bytes",
         "_max_frame_bytes",
         "_partial_bytes",
         "_setting",
@@ -40,7 +45,7 @@ class FrameDecoder:
         self._setting = "socket.request.max.bytes"
         self._chunk = bytearray(_FIRST_CHUNK_BYTES)
         self._filled = 0
-        self._partial_bytes = 0
+        self._partial_bytes = self._last_bytes = 0
         self._frame: bytearray | mmap.mmap | None = None
         self._frame_filled = 0
 
@@ -76,7 +81,7 @@ class FrameDecoder:
             return memoryview(frame)[self._frame_filled :]
         if self._partial_bytes:
             return memoryview(self._chunk)[self._filled : SIZE_BYTES + self._partial_bytes]
-        return memoryview(self._chunk)[self._filled :]
+        return memoryview(self._chunk)[self._filled : self._read_bytes]
 
     def advance(self, received_bytes: int) -> list[memoryview]:
         """Consumes bytes written into `buffer()` and returns the frames they complete, read-only.
@@ -86,9 +91,11 @@ class FrameDecoder:
         """
         if self._frame is None:
             self._filled += received_bytes
-            if self._filled == len(self._chunk) < CHUNK_BYTES:
-                self._chunk = self._chunk.ljust(CHUNK_BYTES, b"\0")
-            return self._cut_chunk()
+            was_full = self._filled == len(self._chunk)
+            frames = self._cut_chunk()
+            if was_full and len(self._chunk) < self._read_bytes:
+                self._chunk = self._chunk.ljust(self._read_bytes, b"\0")
+            return frames
         self._frame_filled += received_bytes
         if self._frame_filled < self._partial_bytes:
             return []
@@ -103,12 +110,17 @@ class FrameDecoder:
         self._filled = self._partial_bytes = self._frame_filled = 0
         self._frame = None
 
+    @property
+    def _read_bytes(self) -> int:
+        like_last = FRAMES_PER_READ * (SIZE_BYTES + self._last_bytes)
+        return min(max(like_last, _FIRST_CHUNK_BYTES), CHUNK_BYTES)
+
     def _cut_chunk(self) -> list[memoryview]:
         frames: list[memoryview] = []
         view = memoryview(self._chunk).toreadonly()
         position = self._partial_bytes = 0
         while self._filled - position >= SIZE_BYTES:
-            size = self._checked_size(view, position)
+            size = self._last_bytes = self._checked_size(view, position)
             start = position + SIZE_BYTES
             if self._filled - start < size:
                 self._partial_bytes = size

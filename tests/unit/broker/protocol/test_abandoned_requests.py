@@ -1,0 +1,74 @@
+"""What becomes of the backlog of a client that hangs up."""
+
+import asyncio
+import socket
+import struct
+from datetime import timedelta
+
+from aquifer_broker.protocol.budget import ResponseBudget
+from aquifer_broker.protocol.dispatch import Dispatcher
+from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
+from fixtures.broker.listener import under_both_loops, worker_count
+from fixtures.kafka_wire import KafkaWire
+from fixtures.polling import eventually
+
+WIRE = KafkaWire(0)
+HEARTBEAT = WIRE.frame(ApiKey.HEARTBEAT, 0, {"group_id": "g", "generation_id": 1, "member_id": "m"})
+LENGTHS = (1, 300)
+"""The broker stops reading a connection with the longer backlog."""
+
+
+def produce(acks):
+    return WIRE.frame(
+        ApiKey.PRODUCE,
+        3,
+        {"transactional_id": None, "acks": acks, "timeout": timedelta(0), "topic_data": []},
+    )
+
+
+async def served_of(net, frames, *, is_reset=False):
+    """Hangs up while the first of the requests is in progress, and returns those that reached their handlers."""
+    served, has_left = [], asyncio.Event()
+
+    async def handle(call):
+        is_produce = call.request.api_key is ApiKey.PRODUCE
+        served.append(f"acks={call.body.acks}" if is_produce else "heartbeat")
+        await has_left.wait()
+        if not is_produce:
+            return {"error_code": 0}
+        return {"responses": [], "throttle_time": timedelta(0)} if call.body.acks else None
+
+    handlers = dict.fromkeys(SUPPORTED, handle)
+    server = await net.listen(Dispatcher(handlers, response_budget=ResponseBudget(1 << 20)))
+    with socket.create_connection(("127.0.0.1", server.port)) as client:
+        client.sendall(b"".join(len(frame).to_bytes(4) + frame for frame in frames))
+        await eventually(lambda: served)
+        if is_reset:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    [connection] = server._connections or [None]
+    await eventually(lambda: connection is None or connection._has_hung_up())
+    has_left.set()
+    await eventually(lambda: worker_count(server) == 0)
+    assert server.budget.memory.used == 0
+    return served
+
+
+@under_both_loops
+async def test_only_the_request_in_progress_is_finished(net):
+    for length in LENGTHS:
+        backlog = [HEARTBEAT, produce(1), produce(-1)] * length
+        assert await served_of(net, backlog) == ["heartbeat"]
+        assert await served_of(net, backlog[1:], is_reset=True) == ["acks=1"]
+
+
+@under_both_loops
+async def test_no_produce_with_acks_0_is_dropped(net):
+    for length in LENGTHS:
+        for is_reset in (False, True):
+            served = await served_of(net, [HEARTBEAT, produce(0)] * length, is_reset=is_reset)
+            assert served == ["heartbeat", *["acks=0"] * length]
+
+
+@under_both_loops
+async def test_a_last_request_is_served_although_nobody_waits_for_it(net):
+    assert await served_of(net, [produce(0), HEARTBEAT]) == ["acks=0", "heartbeat"]
