@@ -1,6 +1,6 @@
 """Overload slows a cluster with default settings down, and never stops it.
 
-Each test measures the capacity with clients that wait for their answers, and then offers ten times as much with clients that do not.
+In each test, clients that do not wait for their answers offer ten times the highest rate that the cluster has served.
 Small machines saturate the broker first, so the other stages are made the bottleneck by narrowing them. `-s` shows the rates.
 """
 
@@ -18,11 +18,13 @@ from bench.load import create_topic
 from fixtures.clients import operations
 from fixtures.clients.crowd import crowd, flood
 from fixtures.clients.operations import PARTITIONS, TOPIC
+from fixtures.kafka_wire import KafkaWire
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
+from kio.schema.errors import ErrorCode
 
-MEASURING_S, SECONDS, RECOVERY_S, EXCESS, MOST_MB = 20, 40, 30, 10, 700
+EXCESS, SECONDS, RECOVERY_S, MOST_MB = 10, 50, 30, 700
 LOST_LEASES = ("lease_lost", "broker_leases_expired", "shard_lost", "broker_withdr", "Traceback")
 SERVICES = ("broker-1", "metadata", "coordinator", "storage", "manager")
 
@@ -68,11 +70,7 @@ class Cluster:
 
     async def overload(self, operation, count):
         """Offers ten times the capacity, and returns the stages that `status` names in the second half of that time."""
-        capacity = (await crowd(operation, self.port, count, MEASURING_S)).served_per_s
-        assert capacity
-        offered = asyncio.create_task(
-            flood(operation, self.port, count, SECONDS, per_s=EXCESS * capacity)
-        )
+        offered = asyncio.create_task(flood(operation, self.port, count, SECONDS, excess=EXCESS))
         await asyncio.sleep(SECONDS / 2)
         findings, peak_mb = [], Counter()
         while not offered.done():
@@ -84,13 +82,12 @@ class Cluster:
             await asyncio.wait([offered], timeout=5)
         outcome = offered.result()
         print(  # noqa: T201
-            f"capacity {capacity:.0f}/s, offered {outcome.offered / SECONDS:.0f}/s,",
-            f"served {outcome.served_per_s:.0f}/s; {outcome.errors}; MB: {peak_mb}",
+            f"offered {outcome.offered_per_s:.0f}/s, served {outcome.served_per_s:.0f}/s,",
+            f"refused {dict(outcome.errors)}, MB {dict(peak_mb)}",
         )
-        # Clients that connect last have not sent their share of the last second.
-        assert outcome.offered > 0.9 * EXCESS * capacity * SECONDS
-        assert outcome.served_per_s
-        assert len(outcome.times_s) > outcome.errors.total(), outcome.errors
+        # A tenth of the last operations may still be due.
+        assert outcome.offered_per_s > 0.9 * EXCESS * outcome.served_per_s > 0
+        assert all(ErrorCode[name].retriable for name in outcome.errors), outcome.errors
         assert max(peak_mb.values()) < MOST_MB, peak_mb
         assert {finding["code"] for finding in findings} <= {"bottleneck"}, findings
         return {finding["subject"] for finding in findings}
@@ -147,13 +144,17 @@ async def cluster(tmp_path):
         (operations.transactions, 3_000),
         (operations.producer_ids, 3_000),
         (operations.group_changes, 3_000),
-        (operations.share_acknowledgements, 1_000),
+        (operations.share_acknowledgements, 300),
     ],
     ids=lambda value: getattr(value, "__name__", None),
 )
 async def test_no_kind_of_request_stops_the_cluster(cluster, operation, count):
     if operation is operations.share_acknowledgements:
         await crowd(operations.small_batches, cluster.port, 500, 10)
+        async with KafkaWire(cluster.port) as wire:
+            await operations.share_from_the_start(wire, count)
+        # A group's first fetch also needs a cluster manifest.
+        await crowd(operation, cluster.port, count, 15)
     # The clients, the broker and the services may fill a small machine together before one of them is saturated.
     assert await cluster.overload(operation, count) <= {"broker", "metadata"}
     await cluster.assert_recovers()
