@@ -2,36 +2,22 @@
 
 import asyncio
 import resource
-import ssl
-import tempfile
 import time
 import tracemalloc
 from contextlib import ExitStack
-from functools import cache
-from pathlib import Path
 from socket import create_connection
 
 import pytest
 from aquifer_broker.protocol.listener.admission import Admission, ConnectionLimits, Slot
-from aquifer_broker.protocol.listener.tls import ListenerTls
 from aquifer_core.bounds.connections import LOGINS_IN_PROGRESS, REQUESTS_BEFORE_LOGIN
-from fixtures.broker.listener import Listeners, connection_count, require_login, under_both_loops
+from fixtures.broker.listener import (
+    Listeners,
+    connection_count,
+    require_login,
+    tls,
+    under_both_loops,
+)
 from fixtures.polling import eventually
-from fixtures.tls_authority import Authority
-
-
-@cache
-def tls() -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Contexts of a server and its client."""
-    authority = Authority()
-    pair = authority.issue()
-    with tempfile.TemporaryDirectory() as folder:
-        keystore = Path(folder, "broker.pem")
-        keystore.write_bytes(pair.key + pair.certificate)
-        server = ListenerTls({"ssl.keystore.location": str(keystore)}.get).context
-    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.load_verify_locations(cadata=authority.certificate.decode())
-    return server, client
 
 
 @under_both_loops

@@ -2,6 +2,7 @@
 
 import asyncio
 import select
+import ssl
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -91,6 +92,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._gathered: list[bytes | bytearray | memoryview] = []
         self._gathered_bytes = 0
         self._transport: asyncio.Transport
+        self._tls: ssl.SSLObject | None = None
         self._client: Client
         self._requests = 0
         self._request_bytes = 0
@@ -138,6 +140,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         # uvloop's transports do not derive from asyncio's.
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_WATER_BYTES)
+        self._tls = self._transport.get_extra_info("ssl_object")
         self._slot.occupant = self
         peer = self._transport.get_extra_info("peername") or (self._slot.host, 0)
         self._client = Client(host=peer[0], port=peer[1], listener=self._server.listener)
@@ -151,7 +154,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
 
     def _identify(self) -> None:
         """Limits a connection in size and time until it has a principal."""
-        server, tls = self._server, self._transport.get_extra_info("ssl_object")
+        server, tls = self._server, self._tls
         server.identify(self._client, tls.getpeercert(binary_form=True) if tls else None)
         if self._client.principal is None:
             self._state.limit_requests(server.max_login_bytes, "sasl.server.max.receive.size")
@@ -193,7 +196,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
             complete = self._state.received(nbytes)
         except FrameTooLargeError as error:
             logger.warning("request_refused", client=self._client.host, error=str(error))
-            self._transport.abort()
+            self.abort()
             return
         if complete:
             self._arrived.set()
@@ -213,6 +216,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._drained.set()
 
     def abort(self) -> None:
+        self._tls = None
         self._transport.abort()
 
     async def serve(self) -> None:
@@ -225,6 +229,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
                 self._sender.cancel()
             self._transport.close()
             self._state.close()
+            self._tls = None
 
     async def _serve_requests(self) -> None:
         try:
@@ -239,7 +244,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
                     if not self._requests % _REQUESTS_PER_ITERATION:
                         await asyncio.sleep(0)
                 elif self._client.gone:
-                    break
+                    if not self._read_left_over():
+                        break
                 else:
                     self._arrived.clear()
                     await self._arrived.wait()
@@ -247,6 +253,22 @@ class KafkaChannel(asyncio.BufferedProtocol):
             logger.info("connection_closed", client=self._client.host, error=str(error))
         except Exception:
             logger.exception("request_failed", client=self._client.host)
+
+    def _read_left_over(self) -> bool:
+        """Reads on from the TLS layer of a closed connection, and returns whether it had anything.
+
+        The event loop reads up to 512 KiB ahead, and delivers no more of that once the socket has ended.
+        """
+        if self._tls is None or not self._transport.is_closing():
+            return False
+        buffer = self._state.buffer()
+        try:
+            received = self._tls.read(len(buffer))
+        except ssl.SSLError:
+            return False
+        buffer[: len(received)] = received
+        self._state.received(len(received))
+        return bool(received)
 
     async def _answer(self, frame: memoryview) -> None:
         self._dispatching = True
@@ -329,7 +351,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
             except Exception:
                 logger.exception("request_failed", client=self._client.host)
                 self._client.leave()
-                self._transport.abort()
+                self.abort()
             self._pending_weight -= _weight(self._pending.popleft())
             self._pending_sent.set()
             self._touch()
