@@ -7,7 +7,9 @@ import struct
 from collections import Counter
 from contextlib import suppress
 from datetime import timedelta
+from unittest.mock import patch
 
+from aquifer_broker.protocol import client as clients
 from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
@@ -52,7 +54,7 @@ def connected(port, has_tls):
     return client
 
 
-async def served_of(net, frames, *, is_reset=False, has_tls=False):
+async def served_of(net, frames, *, is_reset=False, has_tls=False, grace_s=0):
     """Hangs up while the first of the requests is in progress, and returns those that reached their handlers."""
     served, has_left = [], asyncio.Event()
 
@@ -62,7 +64,7 @@ async def served_of(net, frames, *, is_reset=False, has_tls=False):
         await has_left.wait()
         if not is_produce:
             return {"error_code": 0}
-        return {"responses": [], "throttle_time": timedelta(0)} if call.body.acks else None
+        return {"responses": [], "throttle_time": 0} if call.body.acks else None
 
     handlers = dict.fromkeys(SUPPORTED, handle)
     dispatch = Dispatcher(handlers, response_budget=ResponseBudget(1 << 20))
@@ -74,14 +76,15 @@ async def served_of(net, frames, *, is_reset=False, has_tls=False):
             client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     [connection] = server._connections or [None]
     await eventually(lambda: connection is None or connection._has_hung_up())
-    has_left.set()
-    await eventually(lambda: worker_count(server) == 0)
+    with patch.object(clients, "BACKLOG_GRACE_S", grace_s):
+        has_left.set()
+        await eventually(lambda: worker_count(server) == 0)
     assert server.budget.memory.used == 0
     return served
 
 
 @under_both_loops
-async def test_only_the_request_in_progress_is_finished(net):
+async def test_the_backlog_is_dropped_after_the_grace_period(net):
     for length, ending in itertools.product(LENGTHS, ENDINGS):
         backlog = [HEARTBEAT, produce(1), produce(-1)] * length
         assert await served_of(net, backlog, **ending) == ["heartbeat"]
@@ -98,5 +101,8 @@ async def test_no_produce_with_acks_0_is_dropped(net):
 
 
 @under_both_loops
-async def test_a_last_request_is_served_although_nobody_waits_for_it(net):
-    assert await served_of(net, [produce(0), HEARTBEAT]) == ["acks=0", "heartbeat"]
+async def test_the_backlog_is_served_during_the_grace_period(net):
+    """kafka-python closes a consumer with up to five commits in flight."""
+    for length, ending in itertools.product(LENGTHS, ENDINGS):
+        served = await served_of(net, [HEARTBEAT, produce(1)] * length, grace_s=3600, **ending)
+        assert served == ["heartbeat", "acks=1"] * length, ending

@@ -292,8 +292,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
             self._release_request()
             if self._login_deadline is not None and client.principal is not None:
                 self._logged_in()
-            if reply is not None and self._has_hung_up():
-                client.has_given_up = True
+            if reply is not None and client.hung_up_s is None and self._has_hung_up():
+                client.hung_up_s = time.monotonic()
             if isinstance(reply, Reply) and not self._pending:
                 await self._send(reply)
             elif reply is not None:
@@ -370,7 +370,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
     @property
     def _is_heard(self) -> bool:
         """Whether responses are sent. A failed write would discard the requests that are still in the socket."""
-        return not (self._client.gone or self._client.has_given_up)
+        return not self._client.gone and self._client.hung_up_s is None
 
     def _flush(self) -> None:
         buffers, self._gathered, self._gathered_bytes = self._gathered, [], 0

@@ -12,6 +12,8 @@ ANONYMOUS: Final = "User:ANONYMOUS"
 MAX_PENDING_WEIGHT: Final = 4096
 """A connection starts no request while its unsent responses weigh this much."""
 DEFAULT_WEIGHT: Final = 64
+BACKLOG_GRACE_S: Final = 5.0
+"""Some consumers close their connection without waiting for their last commits."""
 
 
 class Authentication(Protocol):
@@ -62,7 +64,7 @@ class Client:
     Attributes:
         failed_fetches: consecutive fetches that failed or were throttled without records.
         gone: the connection is closed.
-        has_given_up: it has hung up without waiting for a response, so it will read no later one either.
+        hung_up_s: monotonic time at which a response first found that the client had hung up.
         long_polls_ended: long polls should return now, because the client disconnected, the broker is
             stopping, or others wait for the memory of this request.
         is_broker: another broker has authenticated itself on this connection.
@@ -86,8 +88,8 @@ class Client:
         "expires_s",
         "failed_fetches",
         "gone",
-        "has_given_up",
         "host",
+        "hung_up_s",
         "is_broker",
         "is_rejected",
         "listener",
@@ -113,7 +115,7 @@ class Client:
         self.expires_s = math.inf
         self.is_rejected = False
         self.gone = False
-        self.has_given_up = False
+        self.hung_up_s: float | None = None
         self.failed_fetches = 0
         self.is_broker = False
         self.asked_versions = False
@@ -133,6 +135,11 @@ class Client:
         return (
             self.principal is not None and self.sasl is None and time.monotonic() < self.expires_s
         )
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the client hung up so long ago that its backlog is dropped."""
+        return self.hung_up_s is not None and time.monotonic() >= self.hung_up_s + BACKLOG_GRACE_S
 
     def watch(self, watcher: Callable[[], None]) -> Callable[[], None]:
         """Registers a callback for when long polls should end early, and returns a function that removes it."""

@@ -106,14 +106,12 @@ class Dispatcher:
     async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
         """Decodes a request, calls its handler and encodes the response.
 
-        A connection that has used up its time slice then waits for a turn. The requests of a client
-        that has given up are dropped, or an overload would outlast its cause. Produce
-        with acks=0 is still served, because its producer will not send it again.
+        A connection that has used up its time slice then waits for a turn. An abandoned backlog
+        is dropped, or an overload would outlast its cause. Produce with acks=0 is still served,
+        because its producer will not send it again.
         """
-        if client.has_given_up and int.from_bytes(frame[:2]) != ApiKey.PRODUCE:
-            return None
         pace = Pace(self._pacer, client)
-        if not (client.is_broker or self._intake.is_open):
+        if not (client.is_broker or self._intake.is_open or _is_dropped_unread(frame, client)):
             await self._intake.wait(pace.sender)
         self._pacer.start_slice(client)
         try:
@@ -134,12 +132,14 @@ class Dispatcher:
         return reply
 
     async def _serve(self, frame: memoryview, pace: Pace) -> Reply | Deferred[Reply] | None:
+        if _is_dropped_unread(frame, pace.client):
+            return None
         request = _quickly_decoded(frame)
         if request is None:
             request = await pace.in_thread(partial(_decoded, frame))
-        if pace.client.has_given_up and request.body.acks:
-            return None
         api_key = request.api_key
+        if api_key is ApiKey.PRODUCE and request.body.acks and pace.client.is_abandoned:
+            return None
         if api_key in _READ_ONLY:
             pace.is_read_only = True
             if api_key in _LISTINGS:
@@ -245,6 +245,10 @@ class Dispatcher:
         if answer is None:
             raise error
         return Reply(encode(*header, answer))
+
+
+def _is_dropped_unread(frame: memoryview, client: Client) -> bool:
+    return client.is_abandoned and int.from_bytes(frame[:2]) != ApiKey.PRODUCE
 
 
 def _decoded(frame: memoryview, quick_elements: int | None = None) -> Request:
