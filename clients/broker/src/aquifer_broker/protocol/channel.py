@@ -30,6 +30,8 @@ cost readers more.
 """
 _REQUESTS_PER_ITERATION: Final = 16
 """Requests that never wait would otherwise keep the event loop from everything else."""
+_MOST_DROPPED: Final = 16
+"""After so many dropped requests in a row, the rest is not searched for Produce with acks=0."""
 _HANG_UP_POLL_S: Final = 1.0
 _HANG_UP: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 
@@ -232,8 +234,11 @@ class KafkaChannel(asyncio.BufferedProtocol):
             self._tls = None
 
     async def _serve_requests(self) -> None:
+        client = self._client
         try:
-            while not (self._is_draining or self._client.is_rejected):
+            while not (
+                self._is_draining or client.is_rejected or client.dropped_requests >= _MOST_DROPPED
+            ):
                 frame = self._state.next_frame()
                 if frame is not None:
                     answering = self._answer(frame)
@@ -243,16 +248,16 @@ class KafkaChannel(asyncio.BufferedProtocol):
                     self._requests += 1
                     if not self._requests % _REQUESTS_PER_ITERATION:
                         await asyncio.sleep(0)
-                elif self._client.gone:
+                elif client.gone:
                     if not self._read_left_over():
                         break
                 else:
                     self._arrived.clear()
                     await self._arrived.wait()
         except AquiferError as error:
-            logger.info("connection_closed", client=self._client.host, error=str(error))
+            logger.info("connection_closed", client=client.host, error=str(error))
         except Exception:
-            logger.exception("request_failed", client=self._client.host)
+            logger.exception("request_failed", client=client.host)
 
     def _read_left_over(self) -> bool:
         """Reads on from the TLS layer of a closed connection, and returns whether it had anything.

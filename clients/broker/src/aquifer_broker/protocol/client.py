@@ -64,6 +64,7 @@ class Client:
     Attributes:
         failed_fetches: consecutive fetches that failed or were throttled without records.
         gone: the connection is closed.
+        dropped_requests: consecutive requests that were dropped because it `is_abandoned`.
         hung_up_s: monotonic time at which a response first found that the client had hung up.
         long_polls_ended: long polls should return now, because the client disconnected, the broker is
             stopping, or others wait for the memory of this request.
@@ -85,6 +86,7 @@ class Client:
     __slots__ = (
         "_watchers",
         "asked_versions",
+        "dropped_requests",
         "expires_s",
         "failed_fetches",
         "gone",
@@ -116,7 +118,7 @@ class Client:
         self.is_rejected = False
         self.gone = False
         self.hung_up_s: float | None = None
-        self.failed_fetches = 0
+        self.dropped_requests = self.failed_fetches = 0
         self.is_broker = False
         self.asked_versions = False
         self.may_pause = True

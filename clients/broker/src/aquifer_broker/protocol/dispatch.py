@@ -111,7 +111,7 @@ class Dispatcher:
         because its producer will not send it again.
         """
         pace = Pace(self._pacer, client)
-        if not (client.is_broker or self._intake.is_open or _is_dropped_unread(frame, client)):
+        if not (client.is_broker or self._intake.is_open):
             await self._intake.wait(pace.sender)
         self._pacer.start_slice(client)
         try:
@@ -132,14 +132,14 @@ class Dispatcher:
         return reply
 
     async def _serve(self, frame: memoryview, pace: Pace) -> Reply | Deferred[Reply] | None:
-        if _is_dropped_unread(frame, pace.client):
-            return None
         request = _quickly_decoded(frame)
         if request is None:
             request = await pace.in_thread(partial(_decoded, frame))
         api_key = request.api_key
-        if api_key is ApiKey.PRODUCE and request.body.acks and pace.client.is_abandoned:
+        if pace.client.is_abandoned and (api_key is not ApiKey.PRODUCE or request.body.acks):
+            pace.client.dropped_requests += 1
             return None
+        pace.client.dropped_requests = 0
         if api_key in _READ_ONLY:
             pace.is_read_only = True
             if api_key in _LISTINGS:
@@ -245,10 +245,6 @@ class Dispatcher:
         if answer is None:
             raise error
         return Reply(encode(*header, answer))
-
-
-def _is_dropped_unread(frame: memoryview, client: Client) -> bool:
-    return client.is_abandoned and int.from_bytes(frame[:2]) != ApiKey.PRODUCE
 
 
 def _decoded(frame: memoryview, quick_elements: int | None = None) -> Request:
