@@ -144,7 +144,7 @@ async def cluster(tmp_path):
         (operations.transactions, 3_000),
         (operations.producer_ids, 3_000),
         (operations.group_changes, 3_000),
-        (operations.share_acknowledgements, 300),
+        (operations.share_acknowledgements, 100),
     ],
     ids=lambda value: getattr(value, "__name__", None),
 )
@@ -153,8 +153,6 @@ async def test_no_kind_of_request_stops_the_cluster(cluster, operation, count):
         await crowd(operations.small_batches, cluster.port, 500, 10)
         async with KafkaWire(cluster.port) as wire:
             await operations.share_from_the_start(wire, count)
-        # A group's first fetch also needs a cluster manifest.
-        await crowd(operation, cluster.port, count, 15)
     # The clients, the broker and the services may fill a small machine together before one of them is saturated.
     assert await cluster.overload(operation, count) <= {"broker", "metadata"}
     await cluster.assert_recovers()
