@@ -102,8 +102,8 @@ async def test_no_produce_with_acks_0_is_dropped(net):
 
 @under_both_loops
 async def test_a_long_backlog_is_not_read_to_its_end(net):
-    assert await served_of(net, [*[HEARTBEAT] * 16, produce(0)]) == ["heartbeat", "acks=0"]
-    assert await served_of(net, [*[HEARTBEAT] * 17, produce(0)]) == ["heartbeat"]
+    assert await served_of(net, [*[HEARTBEAT] * 8, produce(0)]) == ["heartbeat", "acks=0"]
+    assert await served_of(net, [*[HEARTBEAT] * 9, produce(0)]) == ["heartbeat"]
 
 
 @under_both_loops

@@ -1,9 +1,10 @@
 """How a process shares its loop among callers, and measures its load. Time passes only when the tests say so."""
 
 import asyncio
+from functools import partial
 
 import pytest
-from aquifer_core.concurrency.intake import Intake
+from aquifer_core.concurrency.intake import Intake, has_backlog
 from aquifer_core.runtime.recent_waits import RecentWaits
 from aquifer_rpc.process import load_meter
 from aquifer_rpc.process.load_meter import LoadMeter
@@ -87,6 +88,22 @@ async def test_busy_is_the_share_of_time_with_work(
         await done.wait()
     assert meter.busy == busy
     assert meter.delay_s == pytest.approx(min(delay_s, 4.5))
+
+
+async def test_a_loop_with_a_backlog_is_busy_although_its_timers_are_on_time(clock, monkeypatch):
+    intake, next_iteration = Intake(), partial(asyncio.sleep, 0)
+
+    async def sleep(seconds):
+        await next_iteration()
+        clock.now_s += seconds
+
+    monkeypatch.setattr(load_meter.asyncio, "sleep", sleep)
+    async with LoadMeter("broker") as meter:
+        await asyncio.gather(*(intake.wait("sender") for _ in range(2_000)))
+        assert meter.busy > 0.9
+        for _ in range(40):
+            await next_iteration()
+        assert (meter.busy, has_backlog()) == (0, False)
 
 
 def test_a_wait_counts_once_it_is_usual_and_soon_after_its_end_no_longer(clock):

@@ -30,7 +30,7 @@ cost readers more.
 """
 _REQUESTS_PER_ITERATION: Final = 16
 """Requests that never wait would otherwise keep the event loop from everything else."""
-_MOST_DROPPED: Final = 16
+_MOST_DROPPED: Final = 8
 """After so many dropped requests in a row, the rest is not searched for Produce with acks=0."""
 _HANG_UP_POLL_S: Final = 1.0
 _HANG_UP: Final = getattr(select, "POLLRDHUP", select.POLLHUP)

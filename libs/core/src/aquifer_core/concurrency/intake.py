@@ -9,6 +9,7 @@ import time
 from collections import deque
 from collections.abc import Hashable
 from typing import Final
+from weakref import WeakKeyDictionary
 
 _SLICE_S: Final = 0.005
 _WOKEN_TOGETHER: Final = 32
@@ -16,6 +17,14 @@ _ITERATIONS_BETWEEN: Final = 12
 """Work in progress gets so many iterations between two slices, unless they take longer than a slice. An RPC needs dozens."""
 
 type _Queue = deque[asyncio.Future[None]]
+
+
+_BACKLOGS: Final = WeakKeyDictionary["Intake", asyncio.AbstractEventLoop]()
+
+
+def has_backlog() -> bool:
+    """Returns whether requests wait for their turn on the running loop."""
+    return asyncio.get_running_loop() in _BACKLOGS.values()
 
 
 class Intake:
@@ -55,7 +64,7 @@ class Intake:
         loop = asyncio.get_running_loop()
         queue.append(turn := loop.create_future())
         if not self._is_waking:
-            self._is_waking = True
+            self._is_waking, _BACKLOGS[self] = True, loop
             loop.call_soon(self._wake)
         return turn
 
@@ -75,6 +84,8 @@ class Intake:
                 turn.set_result(None)
         if self._is_waking:
             asyncio.get_running_loop().call_soon(self._rest, _ITERATIONS_BETWEEN)
+        else:
+            del _BACKLOGS[self]
 
     def _rest(self, iterations: int, until_s: float | None = None) -> None:
         """Runs after the requests that were woken last."""

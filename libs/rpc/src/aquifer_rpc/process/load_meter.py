@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final, NamedTuple, Self
 
+from aquifer_core.concurrency.intake import has_backlog
 from aquifer_core.runtime.recent_waits import WINDOW_S
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation
@@ -21,6 +22,7 @@ _METERS: Final[weakref.WeakSet[LoadMeter]] = weakref.WeakSet()
 class _Sample(NamedTuple):
     seconds: float
     cpu_s: float
+    has_backlog: bool
 
     @property
     def delay_s(self) -> float:
@@ -31,8 +33,8 @@ class LoadMeter:
     """Samples the loop while the context is open, and exports the result.
 
     Attributes:
-        busy: The share of the last 15 s in which the loop had work. That is its thread's share of a core, or the share in which its
-            timers were late, if that is higher. So a process that gets only half a core counts as busy when it uses that up.
+        busy: The share of the last 15 s in which the loop had work. That is its thread's share of a core or, if higher, the share in
+            which timers were late or requests waited to start. So a process that gets only half a core counts as busy when it uses that up.
         delay_s: The 90th percentile of the timers' delay.
     """
 
@@ -57,12 +59,15 @@ class LoadMeter:
             await asyncio.sleep(_SAMPLE_S)
             seconds = time.perf_counter() - began_s
             # One long pause, such as that of a suspended machine, is not a window of load.
-            samples.append(_Sample(min(seconds, WINDOW_S / 3), time.thread_time() - cpu_s))
+            seconds = min(seconds, WINDOW_S / 3)
+            samples.append(_Sample(seconds, time.thread_time() - cpu_s, has_backlog()))
             span_s += samples[-1].seconds
             while span_s - samples[0].seconds >= WINDOW_S:
                 span_s -= samples.popleft().seconds
             used_s = sum(each.cpu_s for each in samples)
-            late_s = sum(each.seconds for each in samples if each.delay_s > _LATE_S)
+            late_s = sum(
+                each.seconds for each in samples if each.delay_s > _LATE_S or each.has_backlog
+            )
             self.busy = round(min(1.0, max(used_s, late_s) / max(span_s, WINDOW_S)), 2)
             self.delay_s = sorted(each.delay_s for each in samples)[len(samples) * 9 // 10]
 
