@@ -1,6 +1,7 @@
 """Builds the files of a release and their checksums: `python deploy/dist.py FOLDER [--complete]`.
 
-`make dist` leaves out the images, and the chart if there is no Helm. `make release` passes `--complete`, which requires both.
+`make dist` leaves out the images, and the chart if there is no Helm. `make release` passes
+`--complete`, which requires both.
 """
 
 import asyncio

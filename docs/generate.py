@@ -25,8 +25,14 @@ from generators.telemetry import telemetry_page
 def findings_page() -> str:
     """Every code of a finding, with its severity and meaning."""
     head = (
-        "# Findings\n\n`aquifer status`, its JSON field `findings`, the console and `aquifer.health.findings` use these codes. "
-        "An error makes the command fail. [Failures](../operate/failures.md#symptoms-and-findings) has the remedies.\n\n| code | severity | meaning |\n|---|---|---|\n"
+        "# Findings\n"
+        "\n"
+        "`aquifer status`, its JSON field `findings`, the console and `aquifer.health.findings` "
+        "use these codes. An error makes the command fail. "
+        "[Failures](../operate/failures.md#symptoms-and-findings) has the remedies.\n"
+        "\n"
+        "| code | severity | meaning |\n"
+        "|---|---|---|\n"
     )
     return (
         MARK
@@ -40,8 +46,12 @@ def findings_page() -> str:
 def kafka_faults_page() -> str:
     """The known faults of Apache Kafka's tiered storage."""
     head = (
-        "# Faults of Apache Kafka\n\n`aquifer status` and `aquifer kafka check` report these as `kafka_fault`. The plugin prevents "
-        "the shielded ones. That needs Aquifer's metadata manager, unless the table names the storage manager.\n\n"
+        "# Faults of Apache Kafka\n"
+        "\n"
+        "`aquifer status` and `aquifer kafka check` report these as `kafka_fault`. The plugin "
+        "prevents the shielded ones. That needs Aquifer's metadata manager, unless the table "
+        "names the storage manager.\n"
+        "\n"
     )
     rows = (
         (

@@ -20,7 +20,10 @@ class Bar(NamedTuple):
 
 
 def bar_charts(panels: Sequence[tuple[str, Sequence[Bar]]]) -> str:
-    """Returns an image with one chart below the other. Each has a title and a scale of its own, which begins at zero."""
+    """Returns an image with one chart below the other.
+
+    Each has a title and a scale of its own, which begins at zero.
+    """
     lines, y = [], 0
     for title, bars in panels:
         y += _ROW + _GAP

@@ -27,7 +27,10 @@ ESSENTIAL = {
         Essential(
             "AQUIFER_STORAGE_METADATA__ENDPOINTS",
             "metadata:7200",
-            "The metadata replicas, with which it keeps the trash and can [refuse a wrong bucket](../install/object-stores.md#store-identity).",
+            (
+                "The metadata replicas, with which it keeps the trash and can [refuse a wrong "
+                "bucket](../install/object-stores.md#store-identity)."
+            ),
         ),
     ),
     "metadata": (

@@ -16,7 +16,9 @@ _REMEDY = "run `make bench ARGS=manual` with AQUIFER_BENCH_PEER set, and let it 
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """The figures of one run. `run` says when and where it was made, and `used` collects the figures that were asked for."""
+    """The figures of one run. `run` says when and where it was made, and `used` collects the
+    figures that were asked for.
+    """
 
     run: Mapping[str, str]
     values: Mapping[str, float]
@@ -46,10 +48,13 @@ def rounded(value: float) -> str:
 
 
 def record(output: Path, *pages: Callable[[Figures], str]) -> None:
-    """Replaces the record with the figures that the pages need from the output of `make bench`. A run for the section on writing keeps the others.
+    """Replaces the record with the figures that the pages need from the output of `make bench`.
+
+    A run for the section on writing keeps the others.
 
     Raises:
-        SystemExit: The output is not that of one whole run for the manual. The record is then unchanged.
+        SystemExit: The output is not that of one whole run for the manual. The record is then
+            unchanged.
     """
     described = output.with_name("bench-run.json")
     if not described.exists():

@@ -4,7 +4,10 @@ import re
 
 MOST_IMPORTANT = {
     "diskless.enable": "`true` makes a [coordinated topic](../concepts.md), whose records need no broker's disk.",
-    "diskless.mode": "`leader` makes it a [leader-based topic](../side/leader-based-topics.md) instead, which needs the brokers' disks.",
+    "diskless.mode": (
+        "`leader` makes it a [leader-based topic](../side/leader-based-topics.md) instead, which "
+        "needs the brokers' disks."
+    ),
     "remote.storage.enable": "Makes a classic topic a tiered one.",
     "retention.ms": "Records are deleted after this many milliseconds, also from the bucket.",
     "local.retention.ms": "Tiering frees no disk space until this is shorter than `retention.ms`.",
@@ -13,16 +16,29 @@ MOST_IMPORTANT = {
     "min.insync.replicas": "A write with `acks=all` is acknowledged only while this many replicas are in sync.",
     "broker.stateless": "The broker keeps nothing on disk, and serves only coordinated topics.",
     "broker.rack": "Names the broker's zone, so that replicas are spread and clients stay in their zone.",
-    "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "Deleted records stay in the [trash](../operate/trash.md) for this long.",
-    "AQUIFER_STORAGE_KEY_PREFIX": "Keeps the cluster's objects apart from others in the bucket. Choose it before the first start.",
+    "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": (
+        "Deleted records stay in the [trash](../operate/trash.md) for this long."
+    ),
+    "AQUIFER_STORAGE_KEY_PREFIX": (
+        "Keeps the cluster's objects apart from others in the bucket. Choose it before the first "
+        "start."
+    ),
     "AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE": "Turns on [encryption at rest](../secure/encryption.md).",
     "authorizer.class.name": "Until it is set, every Kafka client may do everything.",
-    "AQUIFER_METADATA_DATABASE__DURABLE": "Set it for a [managed database](../install/postgresql.md#providers) that loses no commit, so that writes do not wait for a second PUT.",
+    "AQUIFER_METADATA_DATABASE__DURABLE": (
+        "Set it for a [managed database](../install/postgresql.md#providers) that loses no "
+        "commit, so that writes do not wait for a second PUT."
+    ),
     "diskless.wal.puts.per.second": "Trades the latency of diskless writes against the cost of PUTs.",
-    "AQUIFER_STORAGE_READING__CHUNK_CACHE_BYTES": "Allow 32 MiB for each partition that is read from the bucket at the same time.",
+    "AQUIFER_STORAGE_READING__CHUNK_CACHE_BYTES": (
+        "Allow 32 MiB for each partition that is read from the bucket at the same time."
+    ),
     "remote.log.manager.copy.max.bytes.per.second": "Keeps a backlog of copies from taking a broker's whole network.",
     "remote.log.manager.fetch.max.bytes.per.second": "Keeps a replay from the bucket from slowing other clients.",
-    "aquifer.telemetry.endpoint": "Sends a broker's metrics and traces, on which the alerts depend. Services have `TELEMETRY__OTLP_ENDPOINT`.",
+    "aquifer.telemetry.endpoint": (
+        "Sends a broker's metrics and traces, on which the alerts depend. Services have "
+        "`TELEMETRY__OTLP_ENDPOINT`."
+    ),
 }
 
 ADVANCED_NAMES = (

@@ -1,4 +1,6 @@
-"""Page of spans, metrics and attributes, from `aquifer_rpc.telemetry.semconv` and what services add under names of OpenTelemetry's."""
+"""Page of spans, metrics and attributes, from `aquifer_rpc.telemetry.semconv` and what services add
+under names of OpenTelemetry's.
+"""
 
 from typing import Any
 

@@ -1,4 +1,5 @@
-"""`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
+"""`make bench`: measures the suite and writes build/bench.json, one flat object of
+`area.figure: number`.
 
 python -m bench [AREA ...]      all areas but `audit`, `clients`, `clouds`, `console`, `conversion`, `coordination`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manual          the run for docs/internals/performance.md, which replaces all figures in the file
@@ -16,7 +17,8 @@ python -m bench rebuild         AQUIFER_BENCH_SEGMENTS sets its size
 python -m bench replica         its parts are cold and many
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
-AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far`, `kafka`, `kafka_start`, `near` and `replica`.
+AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far`, `kafka`,
+`kafka_start`, `near` and `replica`.
 
 The file is written after every part. A part that fails is reported, the others continue, and the
 exit code is not zero.

@@ -1,4 +1,6 @@
-"""Copies and cold reads through the storage service on each cloud's emulator, relative to that cloud's library with its defaults."""
+"""Copies and cold reads through the storage service on each cloud's emulator, relative to that
+cloud's library with its defaults.
+"""
 
 import asyncio
 import os

@@ -1,7 +1,8 @@
 """Load with librdkafka: 1 KB records that do not compress.
 
-Its settings are the defaults but one: a consumer whose queue is full fetches again when there is room, and not a whole second later
-(`fetch.queue.backoff.ms`). With the default a run is either three times as long as it could be or not, by chance.
+Its settings are the defaults but one: a consumer whose queue is full fetches again when there is
+room, and not a whole second later (`fetch.queue.backoff.ms`). With the default a run is either
+three times as long as it could be or not, by chance.
 """
 
 import gc

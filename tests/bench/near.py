@@ -1,4 +1,5 @@
-"""What a file, a roll and an idle second cost: the loads in which the work for each, and not the bytes, decides.
+"""What a file, a roll and an idle second cost: the loads in which the work for each, and not the
+bytes, decides.
 
 waiting       One producer waits for each 1 KB record, on one stateless broker with MinIO. The yardstick is a bare PUT to that store plus a bare commit.
 waiting_far   The same producer, with 40 ms added to each store request and the default rate of uploads.

@@ -129,7 +129,9 @@ def _paused(side):
 
 
 async def many():
-    """The source is a report, as the plugin sends it, since Kafka would need minutes for these partitions. They have no segments."""
+    """The source is a report, as the plugin sends it, since Kafka would need minutes for these
+    partitions. They have no segments.
+    """
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
         async with Stack(
             StackSettings(data_dir=Path(folder), store_fsync=False, brokers=0)

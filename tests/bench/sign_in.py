@@ -1,7 +1,8 @@
 """The broker's CPU time for a sign-in with a token, beyond that of the TLS connection.
 
-Ten clients connect again and again. Every connection has a token of its own, and asks for the API versions first, as clients do. Rounds alternate with
-connections that stop there. AQUIFER_BENCH_SCALE below 1 shrinks the run for a smoke test.
+Ten clients connect again and again. Every connection has a token of its own, and asks for the API
+versions first, as clients do. Rounds alternate with connections that stop there.
+AQUIFER_BENCH_SCALE below 1 shrinks the run for a smoke test.
 """
 
 import asyncio

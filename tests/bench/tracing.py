@@ -1,6 +1,8 @@
-"""Cost of telemetry at default sampling: cold reads from two suites, one exporting and one not, in alternating rounds.
+"""Cost of telemetry at default sampling: cold reads from two suites, one exporting and one not, in
+alternating rounds.
 
-AQUIFER_BENCH_TRACING_MIB sets the topic's size. The receiver discards what it gets, as a collector would run on another machine.
+AQUIFER_BENCH_TRACING_MIB sets the topic's size. The receiver discards what it gets, as a collector
+would run on another machine.
 """
 
 import asyncio

@@ -1,4 +1,6 @@
-"""After a partition's only disk is lost and given up, its log resumes after the remote data, all of which stays readable."""
+"""After a partition's only disk is lost and given up, its log resumes after the remote data, all of
+which stays readable.
+"""
 
 import asyncio
 import shutil
@@ -54,7 +56,9 @@ async def give_up(topic: TieredTopic) -> int:
 async def test_a_leader_with_an_empty_disk_resumes_after_the_last_remote_record(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:
-    """Killed, its whole log dir gone: consumers get all remote records, then the new ones (Kafka's TierStateMachine)."""
+    """Killed, its whole log dir gone: consumers get all remote records, then the new ones (Kafka's
+    TierStateMachine).
+    """
     topic = await chaos_topics()
     acked = await push(topic, 300, seed=0)
     before = await topic.until_cold()

@@ -1,4 +1,7 @@
-"""Both Compose files on a real engine. The commands are the manual's, in a project and with image tags of the test's own."""
+"""Both Compose files on a real engine.
+
+The commands are the manual's, in a project and with image tags of the test's own.
+"""
 
 import json
 import os

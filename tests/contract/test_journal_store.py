@@ -348,7 +348,10 @@ async def test_changed_producers_continue_a_whole_snapshot(postgres):
 
     def column():
         with psycopg.connect(postgres.dsn) as connection:
-            query = "SELECT producers, (SELECT count(*) FROM coordinated_producers) FROM coordinated_log WHERE partition = 0"
+            query = (
+                "SELECT producers, (SELECT count(*) FROM coordinated_producers) FROM "
+                "coordinated_log WHERE partition = 0"
+            )
             return connection.execute(query).fetchone()
 
     await add(1, 1)

@@ -1,4 +1,6 @@
-"""The storage contracts on a real MinIO server under the documented policy, and the features that only it offers in tests."""
+"""The storage contracts on a real MinIO server under the documented policy, and the features that
+only it offers in tests.
+"""
 
 import json
 from contextlib import asynccontextmanager

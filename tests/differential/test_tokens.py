@@ -55,7 +55,9 @@ async def test_verdicts_match_apache_kafka(
         oauth_properties(file.as_uri(), listener="samples")
         | oauth_properties(provider.jwks_url, provider.issuer, "provider")
         | {
-            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SAMPLES:SASL_PLAINTEXT,PROVIDER:SASL_PLAINTEXT",
+            "listener.security.protocol.map": (
+                "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SAMPLES:SASL_PLAINTEXT,PROVIDER:SASL_PLAINTEXT"
+            ),
             "listener.name.provider.oauthbearer.connections.max.reauth.ms": "7200000",
         }
     )

@@ -1,6 +1,7 @@
 """Sarama, kafka-go and KafkaJS write to each kind of topic, and each reads what all of them wrote.
 
-They forgive less than librdkafka and the Java client: a fetch that holds only an empty batch stops them or makes them loop.
+They forgive less than librdkafka and the Java client: a fetch that holds only an empty batch stops
+them or makes them loop.
 """
 
 import asyncio

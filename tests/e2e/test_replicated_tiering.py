@@ -1,6 +1,8 @@
-"""Tiered partitions with replicas: multi-broker scenarios of Kafka's TieredStorageTestHarness, on broker nodes.
+"""Tiered partitions with replicas: multi-broker scenarios of Kafka's TieredStorageTestHarness, on
+broker nodes.
 
-The services, PostgreSQL and the store are processes; the brokers run here so that their logs can be inspected. Every record fills one segment.
+The services, PostgreSQL and the store are processes; the brokers run here so that their logs can be
+inspected. Every record fills one segment.
 """
 
 import asyncio

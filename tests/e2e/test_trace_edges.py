@@ -50,7 +50,9 @@ def is_whole(trace: Trace, topic: str, root: str) -> bool:
 
 
 async def test_a_copy_is_one_trace(suite: RunningSuite, topics: MakeTopic) -> None:
-    """Manager -> metadata -> SQL, and manager -> broker -> storage -> S3; bytes do not pass through the manager (SR-16)."""
+    """Manager -> metadata -> SQL, and manager -> broker -> storage -> S3; bytes do not pass through
+    the manager (SR-16).
+    """
     wanted = {
         (MANAGER, METADATA, "SQL"),
         (MANAGER, BROKER, STORAGE, "S3"),
@@ -93,7 +95,8 @@ async def test_a_cold_read_is_one_trace(suite: RunningSuite, topics: MakeTopic) 
     # No transaction was aborted: there is no index to plan with.
     assert (BROKER, MANAGER, STORAGE, "S3") not in chains(trace)
     assert not [span.name for span in trace.spans.values() if not span.ok]
-    # The chunk table of a small segment is in its metadata: its first read is one request, as is that of the next one, read ahead.
+    # The chunk table of a small segment is in its metadata: its first read is one request, as is
+    # that of the next one, read ahead.
     reads = [
         str(span.attributes["aquifer.object_key"])
         for span in trace.spans.values()

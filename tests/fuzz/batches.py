@@ -1,6 +1,7 @@
 """Validation of a producer's batch, in every codec. Length and checksum are repaired.
 
-The first byte of the input selects the topic's settings, and whether the target compresses the records or they are as sent.
+The first byte of the input selects the topic's settings, and whether the target compresses the
+records or they are as sent.
 
 Invariant: a batch is accepted or raises one of `_REFUSALS`. What is accepted decodes to the records
 that were sent, numbered from 0, can be searched by time, and keeps them when it is compacted.

@@ -16,7 +16,9 @@ CLIENT = {
 
 @contextmanager
 def closing_in_time(consumer, timeout_s=30):
-    """Closes a consumer, or abandons it: after faults, librdkafka's `close` may never return, even when no broker runs."""
+    """Closes a consumer, or abandons it: after faults, librdkafka's `close` may never return, even
+    when no broker runs.
+    """
     try:
         yield consumer
     finally:

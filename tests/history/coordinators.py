@@ -1,4 +1,7 @@
-"""Faults of the batch coordinators, of which a run has two. Each fault hits the owner of the next shard. Nothing may be lost."""
+"""Faults of the batch coordinators, of which a run has two.
+
+Each fault hits the owner of the next shard. Nothing may be lost.
+"""
 
 import asyncio
 
@@ -14,7 +17,9 @@ async def kill_coordinator(cluster, _, duration_s):
 
 
 async def split_coordinators(cluster, _, duration_s):
-    """Two are alive: the owner reaches brokers and the bucket, but cannot learn that it was replaced. Its writes arrive late."""
+    """Two are alive: the owner reaches brokers and the bucket, but cannot learn that it was
+    replaced. Its writes arrive late.
+    """
     name = await _owner(cluster, shard := await cluster.next_shard())
     link = cluster.journal_links[name]
     link.pause()

@@ -1,1 +1,4 @@
-"""Real processes on hosts that are network namespaces, and a network that fails silently. `make test-hosts` runs these tests."""
+"""Real processes on hosts that are network namespaces, and a network that fails silently.
+
+`make test-hosts` runs these tests.
+"""

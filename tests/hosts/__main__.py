@@ -1,4 +1,6 @@
-"""Runs pytest in new network, mount and process namespaces, so that no packet leaves them and no process outlives them."""
+"""Runs pytest in new network, mount and process namespaces, so that no packet leaves them and no
+process outlives them.
+"""
 
 import asyncio
 import os

@@ -1,4 +1,7 @@
-"""Aquifer, PostgreSQL and MinIO with one process on each host. Only addresses, zones and TLS differ from the default settings."""
+"""Aquifer, PostgreSQL and MinIO with one process on each host.
+
+Only addresses, zones and TLS differ from the default settings.
+"""
 
 import asyncio
 import json

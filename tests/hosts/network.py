@@ -43,7 +43,9 @@ def zone_of(host):
 
 
 class Network(ExitStack):
-    """Hosts are named `KIND` or `KIND-ZONE`. `HOST.test` has a host's address, and `KIND.test` those of all hosts of the kind.
+    """Hosts are named `KIND` or `KIND-ZONE`.
+
+    `HOST.test` has a host's address, and `KIND.test` those of all hosts of the kind.
 
     Attributes:
         cached_s: How long the name server keeps an answer.

@@ -1,4 +1,6 @@
-"""Processes stop in good order and return at new addresses, as pods do, while the name server keeps its answers for 30 s."""
+"""Processes stop in good order and return at new addresses, as pods do, while the name server keeps
+its answers for 30 s.
+"""
 
 import pytest
 

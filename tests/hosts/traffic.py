@@ -162,7 +162,9 @@ class Load(_Traffic):
 
 
 class History(_Traffic):
-    """A tiered partition that gets 500 kB a second, and a reader that keeps seeking to records which have left the disk."""
+    """A tiered partition that gets 500 kB a second, and a reader that keeps seeking to records
+    which have left the disk.
+    """
 
     def __init__(self, bootstrap, log_dir, broker_id):
         config = {

@@ -40,7 +40,10 @@ class Trial:
         eventually_sync(has_no_findings, 90, 2)
 
     def withstand(self, event, fault, finding=None):
-        """Clients must be served and `status` must have the finding while the fault lasts. Afterwards nothing may be amiss."""
+        """Clients must be served and `status` must have the finding while the fault lasts.
+
+        Afterwards nothing may be amiss.
+        """
         cluster, begun_s = self.cluster, monotonic()
         running = set(cluster.processes) - {"db"}
 

@@ -1,4 +1,5 @@
-"""`wire.py SECONDS FD FD [FD FD]...` carries frames between pairs of tap devices, and delays those of each pair's first.
+"""`wire.py SECONDS FD FD [FD FD]...` carries frames between pairs of tap devices, and delays those
+of each pair's first.
 
 It stands in for netem, which some kernels lack.
 """

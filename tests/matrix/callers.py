@@ -114,9 +114,11 @@ class Processor(Caller, Producer):
     transactions: list[Transaction] = field(default_factory=list)
 
     def wrong_offsets(self, visible, listings, last):
-        """Compares the group's offsets with the transactions whose records are `visible` with `read_committed`.
+        """Compares the group's offsets with the transactions whose records are `visible` with
+        `read_committed`.
 
-        Those records also decide a commit that failed or hung. `listings` were taken during the run, and `last` after it.
+        Those records also decide a commit that failed or hung. `listings` were taken during the
+        run, and `last` after it.
         """
         committed, complaints = set(), []
         for each in self.transactions:

@@ -138,7 +138,8 @@ class Cluster:
 async def running_cluster(data_dir, *, default_leases=False):
     """One broker in each zone, and a standby coordinator.
 
-    A busy machine can delay heartbeats. So without `default_leases` none expires, and a kill ends the lease five seconds later.
+    A busy machine can delay heartbeats. So without `default_leases` none expires, and a kill ends
+    the lease five seconds later.
     """
     settings = StackSettings(
         data_dir=data_dir,

@@ -33,7 +33,10 @@ class Outcome:
 
 
 class Fleet:
-    """Busy producers send a record every `interval_s`, to each partition in turn. Quiet ones write only after an event."""
+    """Busy producers send a record every `interval_s`, to each partition in turn.
+
+    Quiet ones write only after an event.
+    """
 
     def __init__(self, libraries, interval_s):
         self.outcomes = []

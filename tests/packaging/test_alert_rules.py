@@ -61,20 +61,26 @@ CASES = [
     (
         "AquiferFinding",
         {
-            'aquifer_health_findings{aquifer_finding_code="offsets_missing",aquifer_finding_severity="error"}': "0x35 1x5"
+            (
+                'aquifer_health_findings{aquifer_finding_code="offsets_missing",aquifer_finding_severity="error"}'
+            ): "0x35 1x5"
         },
     ),
     (
         "AquiferLinkBehind",
         {
-            'aquifer_health_findings{aquifer_finding_code="link_behind",aquifer_finding_severity="warning"}': "0x25 1x15"
+            (
+                'aquifer_health_findings{aquifer_finding_code="link_behind",aquifer_finding_severity="warning"}'
+            ): "0x25 1x15"
         },
     ),
     *(
         (
             alert,
             {
-                f'aquifer_health_findings{{aquifer_finding_code="{code}",aquifer_finding_severity="{severity}"}}': "0x35 1x5"
+                (
+                    f'aquifer_health_findings{{aquifer_finding_code="{code}",aquifer_finding_severity="{severity}"}}'
+                ): "0x35 1x5"
             },
         )
         for alert, code, severity in (

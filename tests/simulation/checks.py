@@ -19,7 +19,11 @@ RECOVERY_S = 90
 
 
 async def verify(life, *, is_midway=False):
-    """Checks until nothing is in doubt. While the cluster is impaired or a command is half done, it checks once and reports what is certain."""
+    """Checks until nothing is in doubt.
+
+    While the cluster is impaired or a command is half done, it checks once and reports what is
+    certain.
+    """
     site, doubts = life.site, {}
     while True:
         problems = await _problems(life)

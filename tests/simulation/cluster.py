@@ -27,7 +27,8 @@ from simulation.machine.bucket import Bucket, Store
 from simulation.machine.database import Server
 from simulation.machine.world import Process, world
 
-# An idle second costs CPU time, so due work is noticed sooner and polls are rarer. Leases and deadlines have their defaults.
+# An idle second costs CPU time, so due work is noticed sooner and polls are rarer. Leases and
+# deadlines have their defaults.
 _MANAGER_TIMERS = {
     "task_interval_ms": 4000,
     "observe_interval_ms": 1000,
@@ -55,12 +56,16 @@ _ACLS = {
 
 @dataclass(frozen=True)
 class Layout:
-    """The numbers of brokers and coordinators. Three coordinators make three shards, and none make a cluster without a bucket.
+    """The numbers of brokers and coordinators.
+
+    Three coordinators make three shards, and none make a cluster without a bucket.
 
     Attributes:
-        has_zones: There are two of each service, and the nth process of each role is in the nth zone.
+        has_zones: There are two of each service, and the nth process of each role is in the nth
+            zone.
         has_names: Callers know the replicas of a service by one DNS name.
-        is_durable: The operator has stated that the database survives, so fewer acknowledgements wait for the bucket.
+        is_durable: The operator has stated that the database survives, so fewer acknowledgements
+            wait for the bucket.
     """
 
     disks: int

@@ -43,7 +43,10 @@ async def finish(site, restore):
 
 
 async def _await_retries(site):
-    """Waits out the back-off of tasks that an outage has failed. A skip fires no timer, and would delay their retries by hours."""
+    """Waits out the back-off of tasks that an outage has failed.
+
+    A skip fires no timer, and would delay their retries by hours.
+    """
     for _ in range(5):
         if FindingCode.TIERING_FAILING.value not in (await site.aquifer("status", "--json")).out:
             return

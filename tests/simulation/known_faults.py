@@ -1,4 +1,7 @@
-"""Faults of the product that the enumeration finds. They are strict expected failures: it fails unless it finds each of them."""
+"""Faults of the product that the enumeration finds.
+
+They are strict expected failures: it fails unless it finds each of them.
+"""
 
 from typing import NamedTuple
 

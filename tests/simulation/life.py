@@ -203,7 +203,9 @@ class Life:
             self.site.reached["a promise was read"] += 1
 
     def facts(self, records):
-        """Returns what tells the violations of `known_faults.py` from others: its state and steps, and what is true of some records."""
+        """Returns what tells the violations of `known_faults.py` from others: its state and steps,
+        and what is true of some records.
+        """
         facts = {*self.history, *self.circumstances}
         policy = self.log.excused.policies[0]
         if policy.grace_s and policy.is_copied:

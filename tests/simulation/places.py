@@ -100,7 +100,10 @@ class Places:
                 yield Copy(Medium.DISK, broker), tokens_in(bytes(batch.data))
 
     def _whole_segments(self, log):
-        """Yields each segment of a log that has its manifest and its data, with its tokens. The manifest's key is its place."""
+        """Yields each segment of a log that has its manifest and its data, with its tokens.
+
+        The manifest's key is its place.
+        """
         prefix = f"{log.name}-{KafkaUuid(log.topic.topic_id.bytes)}/"
         keys = [key for key in self._objects if key.removeprefix(_TRASH).startswith(prefix)]
         if not keys:

@@ -69,7 +69,9 @@ def _layout(states, chance):
 
 
 def _scripts(chance):
-    """Returns scripts that begin with each operation in each state, and have each ordered pair in a state that suits it."""
+    """Returns scripts that begin with each operation in each state, and have each ordered pair in a
+    state that suits it.
+    """
     pairs = list(itertools.product(OPERATIONS, repeat=2))
     untried = dict.fromkeys(chance.sample(pairs, len(pairs)))
 
@@ -105,7 +107,9 @@ def _operations(chance):
 
 
 def _repeats(chance):
-    """Yields runs in which each command is repeated with the same arguments, after each of some changes and further writes. In the last, producers repeat their batches."""
+    """Yields runs in which each command is repeated with the same arguments, after each of some
+    changes and further writes. In the last, producers repeat their batches.
+    """
     for needs_link in (False, True):
         changes = ("write_to_source", "delete_topic") if needs_link else _CHANGES
         scripts = [
@@ -137,7 +141,9 @@ def _events(chance, names=EVENTS):
 
 
 def _rare_events(chance):
-    """Yields such runs for the rare events, and others in which those come before and after the events that they interact with."""
+    """Yields such runs for the rare events, and others in which those come before and after the
+    events that they interact with.
+    """
     for names in in_runs(list(_RARE_EVENTS), 2):  # A further event leaves earlier runs as they are.
         yield from _events(chance, names)
         yield from _rare_pairs(chance, names)
@@ -189,7 +195,10 @@ def _with_cuts(layout, cuts):
 
 
 def _cuts(chance):
-    """Yields runs that have each kind of cut once. Its directions get different numbers of replicas, and different layouts."""
+    """Yields runs that have each kind of cut once.
+
+    Its directions get different numbers of replicas, and different layouts.
+    """
     cuts = []
     for kinds in map(topology.cuts_between, topology.CALLS):
         first = chance.randrange(6)
@@ -249,7 +258,9 @@ def scenario(text):
 
 
 def _sample(chance):
-    """Yields CI's runs. They have every operation and event, a few cuts, and the steps of the enumeration that test the trash and links hardest."""
+    """Yields CI's runs. They have every operation and event, a few cuts, and the steps of the
+    enumeration that test the trash and links hardest.
+    """
     plain = [name for name, each in OPERATIONS.items() if not each.needs_link]
     scripts = [
         ("merged", "delete_records"),

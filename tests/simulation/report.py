@@ -31,7 +31,8 @@ class Report:
     """The results of some runs.
 
     Attributes:
-        reached: Counts of `operations`, `command WORDS`, `request API`, `accepted OPERATION`, `B after A` and `interrupted OPERATION by KIND`.
+        reached: Counts of `operations`, `command WORDS`, `request API`, `accepted OPERATION`,
+            `B after A` and `interrupted OPERATION by KIND`.
         possible: The combinations among those that the enumeration is meant to reach.
     """
 
@@ -46,7 +47,11 @@ class Report:
     def violations(self):
         """Describes the violations that no known fault explains."""
         return [
-            f"{Violation(*each)}\n  Seed {run['seed']}. To replay it: make simulate ARGS='{run['name']} --seed {run['seed']}'"
+            (
+                f"{Violation(*each)}\n"
+                f"  Seed {run['seed']}. To replay it: make simulate ARGS='{run['name']} --seed "
+                f"{run['seed']}'"
+            )
             for run in self.runs
             for each in run["violations"]
             if not any(fault.explains(Violation(*each)) for fault in KNOWN_FAULTS)

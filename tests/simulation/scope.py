@@ -30,7 +30,9 @@ LEFT_OUT = {
         DELETE_ACLS, ALTER_CLIENT_QUOTAS, ALTER_USER_SCRAM_CREDENTIALS""",
     "The rules search the bucket for the bytes of records, so it is not encrypted.": "keys rewrap",
     "They need Kafka's metadata topic, and librdkafka's threads.": "metadata import, metadata export",
-    "Each simulated cluster has one store, which is its own and has no S3 protocol to check.": "store adopt, store share, store check",
+    (
+        "Each simulated cluster has one store, which is its own and has no S3 protocol to check."
+    ): "store adopt, store share, store check",
     "It only writes local files, and the simulation has no TLS.": "secure",
     "It only dismisses a finding.": "services forget",
     "It only names `trash restore`.": "topics restore",
@@ -38,9 +40,15 @@ LEFT_OUT = {
     "Its only change, --release, gives up a topic that no database knows. No event leaves one.": "wal",
     "A simulated command makes the same change in the metadata service.": """
         ALTER_CONFIGS, CREATE_PARTITIONS, UNREGISTER_BROKER""",
-    "Brokers send it to each other for every simulated transaction. Operators use `aquifer transactions`.": "WRITE_TXN_MARKERS",
+    (
+        "Brokers send it to each other for every simulated transaction. Operators use "
+        "`aquifer transactions`."
+    ): "WRITE_TXN_MARKERS",
     "A simulated broker has one log directory.": "ALTER_REPLICA_LOG_DIRS",
-    "The application joins with the classic protocol. Both protocols commit offsets in the same way.": "CONSUMER_GROUP_HEARTBEAT",
+    (
+        "The application joins with the classic protocol. Both protocols commit offsets in the "
+        "same way."
+    ): "CONSUMER_GROUP_HEARTBEAT",
     "The simulated share groups read from the start, and nobody moves them.": """
         ALTER_SHARE_GROUP_OFFSETS, DELETE_SHARE_GROUP_OFFSETS""",
     "Broker nodes refuse to change anything with them.": """

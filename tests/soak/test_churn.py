@@ -1,7 +1,10 @@
-"""Short-lived jobs and brokers leave no rows, objects, files or memory behind. `AQUIFER_SOAK_JOBS` sets the number of jobs.
+"""Short-lived jobs and brokers leave no rows, objects, files or memory behind.
 
-A job creates a topic, writes to it and to a lasting one with two idempotent producers and a transactional one, reads it in a group,
-and deletes it. The cluster drains and is counted after the first third of the jobs, and again after the rest.
+`AQUIFER_SOAK_JOBS` sets the number of jobs.
+
+A job creates a topic, writes to it and to a lasting one with two idempotent producers and a
+transactional one, reads it in a group, and deletes it. The cluster drains and is counted after the
+first third of the jobs, and again after the rest.
 """
 
 import asyncio
@@ -136,7 +139,9 @@ class Churn:
         assert [repr(job.exception()) for job in jobs if job.exception()] == []
 
     async def drain(self, rows):
-        """Waits until no table has more than the given rows, and the bucket and the manager's directory have no data."""
+        """Waits until no table has more than the given rows, and the bucket and the manager's
+        directory have no data.
+        """
 
         def is_drained():
             self.database.execute(AGE_HISTORY)
@@ -149,7 +154,10 @@ class Churn:
         try:
             await eventually(is_drained, 2 * WAIT_S, 2.0)
         except AssertionError as error:
-            query = "SELECT state, topic_id IN (SELECT topic_id FROM topic), count(*) FROM remote_log_segment GROUP BY 1, 2"
+            query = (
+                "SELECT state, topic_id IN (SELECT topic_id FROM topic), count(*) FROM "
+                "remote_log_segment GROUP BY 1, 2"
+            )
             error.add_note(f"segments by state: {self.database.execute(query).fetchall()}")
             raise
 

@@ -25,7 +25,8 @@ def librdkafka_consumer(address, group, **settings):
 
 def kafka_python_consumer(address, group):
     with closing(kafka.KafkaConsumer("in", bootstrap_servers=address, group_id=group)) as consumer:
-        # If it joins without the topic's metadata it must join again, and it can lose that assignment between two polls.
+        # If it joins without the topic's metadata it must join again, and it can lose that
+        # assignment between two polls.
         assert consumer.partitions_for_topic("in")
         [records] = eventually_sync(lambda: consumer.poll(200), timeout_s=120).values()
         return [each.value for each in records]

@@ -1,6 +1,8 @@
-"""Kafka Connect, MirrorMaker 2 and Kafka Streams on stateless brokers alone, with their default topic settings.
+"""Kafka Connect, MirrorMaker 2 and Kafka Streams on stateless brokers alone, with their default
+topic settings.
 
-Each is killed once its state is compacted. Then every broker is replaced, and a new process must continue from that state.
+Each is killed once its state is compacted. Then every broker is replaced, and a new process must
+continue from that state.
 """
 
 import asyncio

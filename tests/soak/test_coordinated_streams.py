@@ -23,7 +23,9 @@ async def until_in_sync(bootstrap):
 
 @pytest.mark.timeout(1800)
 async def test_counts_are_exact_while_every_broker_is_replaced(streams_command, tmp_path):
-    """DL-60, DL-66: the cluster is mixed, so the changelog is a classic topic, whose brokers lose their disks one at a time."""
+    """DL-60, DL-66: the cluster is mixed, so the changelog is a classic topic, whose brokers lose
+    their disks one at a time.
+    """
     settings = StackSettings(
         data_dir=tmp_path / "cluster", store_fsync=False, coordinators=2, fsync=False
     )

@@ -1,7 +1,8 @@
 """Overload slows a cluster with default settings down, and never stops it.
 
-In each test, clients that do not wait for their answers offer ten times the highest rate that the cluster has served.
-Small machines saturate the broker first, so the other stages are made the bottleneck by narrowing them. `-s` shows the rates.
+In each test, clients that do not wait for their answers offer ten times the highest rate that the
+cluster has served. Small machines saturate the broker first, so the other stages are made the
+bottleneck by narrowing them. `-s` shows the rates.
 """
 
 import asyncio

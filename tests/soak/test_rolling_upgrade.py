@@ -119,7 +119,9 @@ class UpgradingSuite(RunningSuite):
 
     @asynccontextmanager
     async def downgraded(self, name):
-        """Runs the previous release in place of a process, without waiting for it to be ready, and yields that process."""
+        """Runs the previous release in place of a process, without waiting for it to be ready, and
+        yields that process.
+        """
         spec = self._as_released(self._current[name])
         log = self.downgraded_log(name)
         async with self.stopped(name):

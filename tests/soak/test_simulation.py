@@ -1,4 +1,7 @@
-"""The simulation's enumeration, and random histories. `AQUIFER_SOAK_SEED` chooses other states for the pairs, and other histories."""
+"""The simulation's enumeration, and random histories.
+
+`AQUIFER_SOAK_SEED` chooses other states for the pairs, and other histories.
+"""
 
 import os
 

@@ -42,7 +42,8 @@ async def test_a_release_is_migrated_and_rebuilt(cluster):
         return
     async with _migrated(cluster):
         await _use(cluster)
-    # The rebuild must read the release's own manifests, mirror and WAL files, which the current code has replaced by now.
+    # The rebuild must read the release's own manifests, mirror and WAL files, which the current
+    # code has replaced by now.
     await asyncio.to_thread(cluster.load_bucket)
     cluster.load_disks()
     await _rebuild(cluster)

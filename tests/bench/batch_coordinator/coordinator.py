@@ -1,7 +1,10 @@
-"""Batch coordinators through gRPC and PostgreSQL, without Kafka brokers. Rates are per second of CPU time.
+"""Batch coordinators through gRPC and PostgreSQL, without Kafka brokers.
 
-Simulated brokers commit files of idempotent batches, and follow the partitions that they serve in their zone. Nothing is tiered.
-Each shard has a process of its own, and the figures of the owner are those of the busiest.
+Rates are per second of CPU time.
+
+Simulated brokers commit files of idempotent batches, and follow the partitions that they serve in
+their zone. Nothing is tiered. Each shard has a process of its own, and the figures of the owner are
+those of the busiest.
 """
 
 import asyncio
@@ -50,10 +53,13 @@ _BATCHES_PER_GIB = (1 << 30) // (16 << 10)
 
 
 class Load(NamedTuple):
-    """Each broker has one producer, which writes to all partitions in turn. Without `files_per_s` it commits without pause.
+    """Each broker has one producer, which writes to all partitions in turn.
 
-    With `epochs`, the files are divided among that many WAL epochs, and each ends with a checkpoint. Otherwise epochs
-    follow the clock, so the number of checkpoints depends on when a run starts and how long it takes.
+    Without `files_per_s` it commits without pause.
+
+    With `epochs`, the files are divided among that many WAL epochs, and each ends with a
+    checkpoint. Otherwise epochs follow the clock, so the number of checkpoints depends on when a
+    run starts and how long it takes.
     """
 
     brokers: int
@@ -310,7 +316,10 @@ async def _tick(dsn: str, wal_epoch: list[int]) -> None:
 
 
 async def _next_epoch(dsn: str, wal_epoch: list[int]) -> None:
-    """Starts a WAL epoch, and with it a checkpoint of every shard. It is ahead of the clock, so the metadata service starts none."""
+    """Starts a WAL epoch, and with it a checkpoint of every shard.
+
+    It is ahead of the clock, so the metadata service starts none.
+    """
     wal_epoch[0] += _HOUR_MS
     async with await psycopg.AsyncConnection.connect(dsn) as connection:
         await connection.execute("UPDATE cluster SET wal_epoch = %s", wal_epoch)

@@ -1,9 +1,12 @@
-"""How soon 30 brokers learn that one has joined or left a cluster of 100,000 partitions, and whether any loses its lease.
+"""How soon 30 brokers learn that one has joined or left a cluster of 100,000 partitions, and
+whether any loses its lease.
 
-With AQUIFER_BENCH_RETURN=1, all leases then expire and all brokers return at once, which can take minutes more.
+With AQUIFER_BENCH_RETURN=1, all leases then expire and all brokers return at once, which can take
+minutes more.
 
-The metadata service and PostgreSQL are real. The brokers are simulated by the product's lease and watch. One of them decodes the
-topics and answers Metadata requests; the others skip the topics, because real brokers would decode them on their own machines.
+The metadata service and PostgreSQL are real. The brokers are simulated by the product's lease and
+watch. One of them decodes the topics and answers Metadata requests; the others skip the topics,
+because real brokers would decode them on their own machines.
 """
 
 import asyncio

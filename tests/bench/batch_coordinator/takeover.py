@@ -1,6 +1,8 @@
-"""The takeover after a crash of a batch coordinator that knows two million pairs of a producer and a partition.
+"""The takeover after a crash of a batch coordinator that knows two million pairs of a producer and
+a partition.
 
-The producers are put into the stored checkpoint. The owner is killed after a batch to every partition, so its successor replays and loads all.
+The producers are put into the stored checkpoint. The owner is killed after a batch to every
+partition, so its successor replays and loads all.
 """
 
 import asyncio

@@ -1,6 +1,8 @@
-"""What each current client waits for, with its default settings, at 200 small records a second that go to all partitions in turn.
+"""What each current client waits for, with its default settings, at 200 small records a second that
+go to all partitions in turn.
 
-One stateless broker has the default rate of uploads, and a store on the same machine. AQUIFER_BENCH_SCALE changes the length of a run.
+One stateless broker has the default rate of uploads, and a store on the same machine.
+AQUIFER_BENCH_SCALE changes the length of a run.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
-"""The yardstick for the servers' CPU time: a minimal Python broker without a store, a database or RPCs, under the same clients.
+"""The yardstick for the servers' CPU time: a minimal Python broker without a store, a database or
+RPCs, under the same clients.
 
-AQUIFER_BENCH_FLOOR names that program. It gets the name of a load as its argument and runs the load by itself. Its last line
-ends with a JSON object, whose `cores` are those that it used.
+AQUIFER_BENCH_FLOOR names that program. It gets the name of a load as its argument and runs the load
+by itself. Its last line ends with a JSON object, whose `cores` are those that it used.
 """
 
 import asyncio

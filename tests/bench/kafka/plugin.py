@@ -1,6 +1,8 @@
-"""Apache Kafka with the plugin; beside it Aquifer's broker node, and Kafka with a peer of the plugin.
+"""Apache Kafka with the plugin; beside it Aquifer's broker node, and Kafka with a peer of the
+plugin.
 
-The same load, the same settings of Kafka, the same client, the same store, one run. Without the peer's jars its figures are left out (see bench.kafka.peer).
+The same load, the same settings of Kafka, the same client, the same store, one run. Without the
+peer's jars its figures are left out (see bench.kafka.peer).
 """
 
 import os

@@ -1,6 +1,8 @@
-"""100,000 tiered replicas on 30 simulated brokers that use the real plugin: idle CPU of the metadata service, and its restart.
+"""100,000 tiered replicas on 30 simulated brokers that use the real plugin: idle CPU of the
+metadata service, and its restart.
 
-The topics have 20 partitions with three replicas and three segments. AQUIFER_BENCH_REPLICAS sets another size.
+The topics have 20 partitions with three replicas and three segments. AQUIFER_BENCH_REPLICAS sets
+another size.
 """
 
 import asyncio
@@ -85,7 +87,9 @@ class _Brokers:
         await eventually(has_reached, timeout_s=_DEADLINE_S, interval_s=0.5)
 
     async def grow_to(self, replicas: int) -> float:
-        """Adds topics until there are at least so many replicas, and returns the time from their assignment until all are loaded."""
+        """Adds topics until there are at least so many replicas, and returns the time from their
+        assignment until all are loaded.
+        """
         numbers = range(
             self.replicas // _REPLICAS_OF_TOPIC, math.ceil(replicas / _REPLICAS_OF_TOPIC)
         )
@@ -122,7 +126,9 @@ async def _simulated(stack: Stack, folder: Path) -> AsyncIterator[_Brokers]:
 
 
 async def _idle(stack: Stack) -> dict[str, float]:
-    """The cores that the metadata service and PostgreSQL use, and how many brokers changed their reports or fell silent meanwhile."""
+    """The cores that the metadata service and PostgreSQL use, and how many brokers changed their
+    reports or fell silent meanwhile.
+    """
     async with Database(DatabaseOptions(dsn=stack.postgres.dsn)) as database:
         clusters = SqlKafkaClusters(database)
         earlier, settled = None, await clusters.revisions(SILENT_MS)

@@ -1,4 +1,6 @@
-"""The same load on several sides in turn: each produces, reads locally, copies, drops the local part and reads it cold."""
+"""The same load on several sides in turn: each produces, reads locally, copies, drops the local
+part and reads it cold.
+"""
 
 import asyncio
 import os

@@ -1,10 +1,12 @@
-"""Apache Kafka with the plugin and a distant store, once with Kafka's defaults and once with the settings that we print.
+"""Apache Kafka with the plugin and a distant store, once with Kafka's defaults and once with the
+settings that we print.
 
 * backfill: tiering is enabled on 1,000 partitions with a segment of 200 KB each;
 * thousand: one consumer reads those from the bucket;
 * replay: four consumers read 60 partitions of 4 MB at the same time.
 
-The second also has 32 threads for copies. The consumers are librdkafka. They go on after an error, which is counted.
+The second also has 32 threads for copies. The consumers are librdkafka. They go on after an error,
+which is counted.
 """
 
 import asyncio

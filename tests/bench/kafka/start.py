@@ -1,7 +1,9 @@
-"""How soon a restarted broker with 5,000 tiered partitions serves cold reads: with the plugin's metadata manager, and with Kafka's own.
+"""How soon a restarted broker with 5,000 tiered partitions serves cold reads: with the plugin's
+metadata manager, and with Kafka's own.
 
-Each side really copies one segment of each partition. After a restart, a client reads 100 partitions from the bucket, and repeats each
-read until it succeeds. AQUIFER_BENCH_PARTITIONS sets another size.
+Each side really copies one segment of each partition. After a restart, a client reads 100
+partitions from the bucket, and repeats each read until it succeeds. AQUIFER_BENCH_PARTITIONS sets
+another size.
 """
 
 import asyncio
@@ -35,7 +37,9 @@ _JVM: Final = ("-Xms1g", "-Xmx1g", "-XX:+UseSerialGC")
 _BROKER: Final = {"log.retention.check.interval.ms": "5000", "log.initial.task.delay.ms": "1000"}
 _TOPIC: Final = {"local.retention.ms": "1", "segment.index.bytes": "4096"}
 _KAFKAS_OWN: Final = {
-    "remote.log.metadata.manager.class.name": "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager",
+    "remote.log.metadata.manager.class.name": (
+        "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager"
+    ),
     "remote.log.metadata.manager.class.path": None,
     "remote.log.metadata.manager.listener.name": "PLAINTEXT",
     "rlmm.config.aquifer.metadata.endpoints": None,
@@ -93,7 +97,10 @@ async def _side(
 
 
 async def _tier(stack: Stack, partitions: Sequence[_Partition]) -> None:
-    """Leaves offset 0 of each partition only in the bucket. Kafka rolls the segment because it is past local retention."""
+    """Leaves offset 0 of each partition only in the bucket.
+
+    Kafka rolls the segment because it is past local retention.
+    """
     topics = list(dict.fromkeys(topic for topic, _ in partitions))
     for topic in topics:
         await asyncio.to_thread(load.create_topic, stack.bootstrap, topic, _PARTITIONS_OF_TOPIC, {})

@@ -60,7 +60,8 @@ async def measure_latencies(suite: Stack, topic: str) -> Mapping[str, float]:
 async def measure_hot_beside_cold(
     suite: WatchedStack, cold_topic: str, *, seconds: float, rounds: int
 ) -> Mapping[str, float]:
-    """p99 of producing with eight cold readers at work over p99 without, taking turns: at full speed, and at 4 MB/s each.
+    """p99 of producing with eight cold readers at work over p99 without, taking turns: at full
+    speed, and at 4 MB/s each.
 
     The baseline is eight local readers at full speed, which use CPU but no tiering. Also reports
     the broker's CPU time per loop iteration, and its wake-up delay, which includes waiting for a
@@ -237,7 +238,9 @@ def produce_latencies(bootstrap: str, topic: str, seconds: float) -> list[float]
 
 @contextmanager
 def _readers(bootstrap: str, topic: str, pace: int | None = None) -> Iterator[None]:
-    """Eight consumers in a process of their own, each reading the beginning again and again, or so many records a second."""
+    """Eight consumers in a process of their own, each reading the beginning again and again, or so
+    many records a second.
+    """
     argv = [sys.executable, "-m", "bench.topic_readers", bootstrap, topic, str(_READERS)]
     if pace is not None:
         argv.append(str(pace))

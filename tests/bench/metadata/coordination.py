@@ -1,7 +1,9 @@
-"""The cost of offset commits and small transactions on one stateless broker, and on one broker of Apache Kafka.
+"""The cost of offset commits and small transactions on one stateless broker, and on one broker of
+Apache Kafka.
 
-CPU times are those of all processes but the store. PostgreSQL has fsync on.
-Default consumers commit every five seconds, so a core of the metadata service carries five times the commits that it stores in a second.
+CPU times are those of all processes but the store. PostgreSQL has fsync on. Default consumers
+commit every five seconds, so a core of the metadata service carries five times the commits that it
+stores in a second.
 """
 
 import asyncio

@@ -1,4 +1,5 @@
-"""Writes build/metadata-plans.md: how PostgreSQL executes the hot statements of the metadata service.
+"""Writes build/metadata-plans.md: how PostgreSQL executes the hot statements of the metadata
+service.
 
 python -m bench.metadata.plans [SEGMENTS]      over the table of so many segments that the bench keeps; ten million by default
 """
@@ -68,10 +69,11 @@ def _page(dataset: Dataset) -> str:
     parts = [
         "# Query plans of the metadata service",
         "",
-        f"`PYTHONPATH=tests python -m bench.metadata.plans` wrote this over {dataset.segments:,} segments in {dataset.partitions:,}"
-        f" partitions of {dataset.per_partition:,}: each statement was run once, and changes were rolled back. The plans show that"
-        " lookups and writes touch a fixed number of rows by index, whatever the size of the tables; retention reads the segments"
-        " of its one partition, by index and without a sort.",
+        f"`PYTHONPATH=tests python -m bench.metadata.plans` wrote this over {dataset.segments:,} "
+        f"segments in {dataset.partitions:,} partitions of {dataset.per_partition:,}: each "
+        "statement was run once, and changes were rolled back. The plans show that lookups and "
+        "writes touch a fixed number of rows by index, whatever the size of the tables; retention "
+        "reads the segments of its one partition, by index and without a sort.",
         "",
     ]
     with closing(psycopg.connect(dataset.dsn)) as connection:

@@ -1,6 +1,8 @@
-"""The metadata service alone: lookups, writes, group lag, readiness and retention over tables of up to ten million segments.
+"""The metadata service alone: lookups, writes, group lag, readiness and retention over tables of up
+to ten million segments.
 
-AQUIFER_BENCH_SEGMENTS takes the place of the ten million where time is short; they are loaded once and kept in build/bench-cache.
+AQUIFER_BENCH_SEGMENTS takes the place of the ten million where time is short; they are loaded once
+and kept in build/bench-cache.
 """
 
 import asyncio

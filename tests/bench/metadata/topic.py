@@ -1,6 +1,7 @@
 """How the topic-based metadata manager scales from 10,000 to 100,000 segments.
 
-Each round is a new process on the same cache. It starts, waits until all partitions are ready, and looks up random offsets.
+Each round is a new process on the same cache. It starts, waits until all partitions are ready, and
+looks up random offsets.
 """
 
 import asyncio

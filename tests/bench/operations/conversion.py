@@ -26,7 +26,9 @@ _DEADLINE_S = 300
 
 
 async def measure() -> dict[str, float]:
-    """Untiered topics with three replicas, and records of 1 kB. A pause is the longest time between two acknowledgements of a partition."""
+    """Untiered topics with three replicas, and records of 1 kB. A pause is the longest time between
+    two acknowledgements of a partition.
+    """
     figures = {}
     with tempfile.TemporaryDirectory() as folder:
         async with Stack(

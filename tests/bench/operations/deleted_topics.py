@@ -1,6 +1,8 @@
-"""What 10,000 deleted topics cost an idle broker that is limited to 1,024 open files, also after its restart.
+"""What 10,000 deleted topics cost an idle broker that is limited to 1,024 open files, also after
+its restart.
 
-Each topic has one partition with one record, and 100 exist at a time. AQUIFER_BENCH_SCALE below 1 shrinks the run for a smoke test.
+Each topic has one partition with one record, and 100 exist at a time. AQUIFER_BENCH_SCALE below 1
+shrinks the run for a smoke test.
 """
 
 import asyncio

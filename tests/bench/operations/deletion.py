@@ -1,8 +1,11 @@
-"""How fast a deleted topic's segments leave, beside Apache Kafka and on a broker node, with the store 40 ms away.
+"""How fast a deleted topic's segments leave, beside Apache Kafka and on a broker node, with the
+store 40 ms away.
 
-A topic is `long` (one partition of 500 segments) or `wide` (100 partitions of 3). The segments are stored through the services, without
-the brokers. The clock runs from when the deletion is acknowledged until the database has no segment of the topic. The CPU times are for
-one segment, after a warm-up and less what the process uses while idle. AQUIFER_BENCH_SCALE changes the size of the topics.
+A topic is `long` (one partition of 500 segments) or `wide` (100 partitions of 3). The segments are
+stored through the services, without the brokers. The clock runs from when the deletion is
+acknowledged until the database has no segment of the topic. The CPU times are for one segment,
+after a warm-up and less what the process uses while idle. AQUIFER_BENCH_SCALE changes the size of
+the topics.
 """
 
 import asyncio

@@ -1,9 +1,10 @@
 """A link beside MirrorMaker 2, from Apache Kafka to a stateless broker, at 40 ms of store latency.
 
-Both copy the same two topics, one that the plugin has tiered and one on Kafka's disk, after an unmeasured copy that warms
-the JVMs up. MirrorMaker 2 is a connector of one Connect worker. A trial lasts from the request that starts the copy
-until the last record can be read. CPU time is that of every process but the S3 server and the relay.
-MirrorMaker 2's records are then still in WAL files, so `cpu_s_per_gib_in_segments` goes on until they are in segments, as a link's are.
+Both copy the same two topics, one that the plugin has tiered and one on Kafka's disk, after an
+unmeasured copy that warms the JVMs up. MirrorMaker 2 is a connector of one Connect worker. A trial
+lasts from the request that starts the copy until the last record can be read. CPU time is that of
+every process but the S3 server and the relay. MirrorMaker 2's records are then still in WAL files,
+so `cpu_s_per_gib_in_segments` goes on until they are in segments, as a link's are.
 """
 
 import asyncio

@@ -64,7 +64,10 @@ async def _until(segments, condition):
 
 
 async def replay():
-    """One record of 1 KB in each roll. Each replay is by a new broker, from a restarted storage service that is 40 ms from its store."""
+    """One record of 1 KB in each roll.
+
+    Each replay is by a new broker, from a restarted storage service that is 40 ms from its store.
+    """
     rolls = scaled(_ROLLS)
     config = {
         "segment.ms": "1000",

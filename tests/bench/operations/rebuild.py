@@ -1,7 +1,8 @@
 """`aquifer metadata rebuild --apply` of an empty database, with the store 40 ms away, at two sizes.
 
-AQUIFER_BENCH_SEGMENTS is the larger size (20,000), and the smaller is a quarter of it. A partition has 40 segments. The store and the
-relay share the cores with what is measured, so the CPU time of each process is reported too.
+AQUIFER_BENCH_SEGMENTS is the larger size (20,000), and the smaller is a quarter of it. A partition
+has 40 segments. The store and the relay share the cores with what is measured, so the CPU time of
+each process is reported too.
 """
 
 import asyncio

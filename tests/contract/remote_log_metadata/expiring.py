@@ -61,7 +61,9 @@ LINEAGE_VECTORS = [
         ]
     ),
 ]
-"""(lineage, log end offset, end of the segment, its epochs, whether the lineage wrote it): Kafka's RLMExpirationTask."""
+"""(lineage, log end offset, end of the segment, its epochs, whether the lineage wrote it): Kafka's
+RLMExpirationTask.
+"""
 
 
 class RetentionContract:

@@ -35,7 +35,9 @@ EPOCH_VECTORS: list[tuple[list[tuple[str, int, int]], int, dict[int, str | None]
     ([("A", 10, 100), ("B", 10, 50)], 100, {30: "A", 60: "A"}),
     ([("A", 10, 100), ("B", 50, 150)], 150, {49: "A", 50: "B", 100: "B", 150: "B"}),
 ]
-"""(segments in the order they were finished, highest offset, offset -> segment found): Kafka's RemoteLogMetadataCache."""
+"""(segments in the order they were finished, highest offset, offset -> segment found): Kafka's
+RemoteLogMetadataCache.
+"""
 
 
 class LookupContract:

@@ -35,7 +35,9 @@ def newest_checkpoint(folder):
 async def test_every_sum_is_written_once_across_replaced_brokers_and_a_restore(
     flink, stateless_stack, application_topics, tmp_path
 ):
-    """The restored job must commit the transactions of its checkpoint, and abort later ones, on brokers that never saw them."""
+    """The restored job must commit the transactions of its checkpoint, and abort later ones, on
+    brokers that never saw them.
+    """
     stack, topics, checkpoints = stateless_stack, application_topics, tmp_path / "checkpoints"
     await topics.create("input", "output")
     command = (

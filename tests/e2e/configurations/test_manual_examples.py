@@ -1,4 +1,7 @@
-"""Every configuration that a page shows starts its process. A new example is found by itself; a new kind of example needs a starter here."""
+"""Every configuration that a page shows starts its process.
+
+A new example is found by itself; a new kind of example needs a starter here.
+"""
 
 import itertools
 import re
@@ -25,7 +28,8 @@ from fixtures.deployment.started_compose import start_compose
 from fixtures.storage.object_store import S3Endpoint
 from fixtures.supervised import running
 
-# These are steps of a procedure, which the named test follows from the page. The numbers keep a new one from hiding among them.
+# These are steps of a procedure, which the named test follows from the page. The numbers keep a new
+# one from hiding among them.
 ELSEWHERE = {
     ("deploy/kafka/README.md", "edit"): (6, "e2e/kafka_plugin/test_moving_in_and_out.py"),
     ("docs/side/mirror-maker.md", "MirrorMaker"): (1, "soak/test_mirror_maker.py"),
@@ -118,7 +122,8 @@ def started_cluster(tmp_path_factory, s3_server, new_bucket, postgres_dsn):
         yield site
 
 
-# Clients have a cluster of their own, because the brokers of finished examples stay in the other's metadata for a while.
+# Clients have a cluster of their own, because the brokers of finished examples stay in the other's
+# metadata for a while.
 cluster = pytest.fixture(started_cluster, scope="module", name="cluster")
 joined_cluster = pytest.fixture(started_cluster, scope="module", name="joined_cluster")
 

@@ -1,4 +1,6 @@
-"""A `read_committed` consumer of a long history loads few indexes, and sees no aborted record, on every release (KAFKA-16780)."""
+"""A `read_committed` consumer of a long history loads few indexes, and sees no aborted record, on
+every release (KAFKA-16780).
+"""
 
 import asyncio
 import io

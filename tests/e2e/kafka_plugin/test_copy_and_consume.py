@@ -43,7 +43,8 @@ async def consumed_with_java(
 async def test_stock_clients_read_across_tiers(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """Segments of one and of two batches; librdkafka, kafka-python and the Java consumer (OffloadAndConsumeFromLeaderTest).
+    """Segments of one and of two batches; librdkafka, kafka-python and the Java consumer
+    (OffloadAndConsumeFromLeaderTest).
 
     One segment is read, then two; the bounce of the broker: test_two_brokers.py (SR-38).
     """
@@ -102,7 +103,9 @@ async def test_the_active_segment_is_rolled_and_tiered_when_local_retention_says
 async def test_an_index_cache_without_room_costs_bounded_reads(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """OffloadAndTxnConsumeFromLeaderTest: at most 12 reads of segments and of each kind of index for 6 remote records."""
+    """OffloadAndTxnConsumeFromLeaderTest: at most 12 reads of segments and of each kind of index
+    for 6 remote records.
+    """
     topic = await kafka_topics()
     acked = await topic.produce(records_of(7))
     assert (await topic.until_cold()).local_start == 6
@@ -148,7 +151,9 @@ async def test_offsets_of_every_kind_and_by_time(kafka_topics: MakeKafkaTopic) -
 async def test_transactions_are_read_committed_across_tiers(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """Aborted records stay hidden when the segment that holds them is remote (TransactionsWithTieredStoreTest, Kafka's RemoteLogManager)."""
+    """Aborted records stay hidden when the segment that holds them is remote
+    (TransactionsWithTieredStoreTest, Kafka's RemoteLogManager).
+    """
     topic = await kafka_topics(batches=3)
     committed = await asyncio.to_thread(_transactions, kafka_suite.bootstrap, topic.name, 8)
     offsets = await topic.until_cold()

@@ -51,7 +51,9 @@ def properties(kafka_plugin, storage_server, metadata_server):
 async def test_the_tests_of_the_plugin_pass_against_running_services(
     storage_server: GrpcServer, metadata_server: GrpcServer, tmp_path: Path
 ) -> None:
-    """Kafka's metadata manager tests and Kafka's RemoteStorageManager in Java, compiled in a folder of their own; the jar is built first, so that Maven has all it needs."""
+    """Kafka's metadata manager tests and Kafka's RemoteStorageManager in Java, compiled in a folder
+    of their own; the jar is built first, so that Maven has all it needs.
+    """
     require_program("mvn")
     services = (
         f"AQUIFER_TEST_STORAGE_ENDPOINTS=127.0.0.1:{storage_server.port}",

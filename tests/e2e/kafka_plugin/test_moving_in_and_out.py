@@ -1,4 +1,6 @@
-"""A cluster that tiers with another plugin follows "Move to Aquifer" and "Move back" of deploy/kafka/README.md under load."""
+"""A cluster that tiers with another plugin follows "Move to Aquifer" and "Move back" of
+deploy/kafka/README.md under load.
+"""
 
 import asyncio
 import shutil
@@ -93,7 +95,10 @@ def _reconnected(topic: KafkaTopic) -> KafkaTopic:
 
 
 class _Writer:
-    """The only producer of a partition. It counts offsets itself, because the acknowledgement of a retry may have none."""
+    """The only producer of a partition.
+
+    It counts offsets itself, because the acknowledgement of a retry may have none.
+    """
 
     def __init__(self, topic: KafkaTopic, partition: int) -> None:
         self.acked: list[Record] = []

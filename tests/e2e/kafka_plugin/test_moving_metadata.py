@@ -1,4 +1,6 @@
-"""Imports from Kafka's metadata topic: of segments that are gone, and in the wrong order. test_moving_in_and_out.py has the right one."""
+"""Imports from Kafka's metadata topic: of segments that are gone, and in the wrong order.
+test_moving_in_and_out.py has the right one.
+"""
 
 import asyncio
 from collections.abc import Iterator
@@ -111,7 +113,9 @@ def test_a_late_import_loses_no_record(
 
 
 async def _expire_and_import(mover: Mover, suite: KafkaSuite) -> None:
-    """Every segment is gone; how far their leader epoch reached is known to the service afterwards (Kafka's RemoteLogMetadataCache)."""
+    """Every segment is gone; how far their leader epoch reached is known to the service afterwards
+    (Kafka's RemoteLogMetadataCache).
+    """
     topic = KafkaTopic(suite, "expired", 1)
     await topic.create_on(tiered_configs(), [[1]])
     await topic.produce(records_of(4))
@@ -140,7 +144,9 @@ async def _expire_and_import(mover: Mover, suite: KafkaSuite) -> None:
 
 
 async def _delete_and_import(mover: Mover, suite: KafkaSuite) -> None:
-    """The import counts Aquifer's own segments as such, and removes them once Kafka's manager has deleted their topic."""
+    """The import counts Aquifer's own segments as such, and removes them once Kafka's manager has
+    deleted their topic.
+    """
     topic = KafkaTopic(suite, "imported-then-deleted", 1)
     await topic.create_on(tiered_configs(), [[1]])
     await topic.produce(records_of(4))

@@ -67,7 +67,10 @@ async def test_a_new_replica_does_not_hold_up_its_fetcher(kafka_suite, kafka_top
 
 @pytest.mark.parametrize("seed", [1])
 async def test_tiering_is_turned_off_and_on_during_outages(kafka_suite, kafka_topics, seed):
-    """Kafka gives up the records before its local log. All later ones stay readable, wherever the deletion had come to."""
+    """Kafka gives up the records before its local log.
+
+    All later ones stay readable, wherever the deletion had come to.
+    """
     rng, topic, acked = random.Random(seed), await kafka_topics(local_retention_bytes="-2"), []
     outages = [(), ("metadata",), ("storage",), ("metadata", "storage")]
     rng.shuffle(outages)

@@ -106,7 +106,9 @@ async def test_deleted_records_take_whole_segments_with_them(
 async def test_records_deleted_up_to_the_middle_of_a_segment_are_gone_and_the_others_are_read(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """First in a remote segment, then in the local one, which is copied whole all the same (SR-25, Kafka's DeleteRecords)."""
+    """First in a remote segment, then in the local one, which is copied whole all the same (SR-25,
+    Kafka's DeleteRecords).
+    """
     topic = await kafka_topics(batches=3, assignment=((2,),))
     acked = await topic.produce(records_of(11))
     await topic.until_offsets(local_start=9, tiered=8)

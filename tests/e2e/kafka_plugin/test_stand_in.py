@@ -29,7 +29,9 @@ CONFIGS = tiered_configs() | {"local.retention.bytes": "-2"}
 ROUTINE = ("ReportKafkaBroker", "ReportKafkaBrokerUnchanged", "ClaimKafkaTopics", "WatchSegments")
 """Timers decide the number and order of these calls."""
 UNORDERED = (*ROUTINE, "GetHighestOffsetForEpoch")
-"""The plugin's threads ask that question after tiering was off. It changes nothing, and the stand-in does not ask it."""
+"""The plugin's threads ask that question after tiering was off. It changes nothing, and the
+stand-in does not ask it.
+"""
 ARBITRARY = ("event_timestamp_ms", "custom_metadata", "topic_id", "cluster_id", "kafka_version")
 """Only the presence of these fields is compared."""
 

@@ -1,4 +1,6 @@
-"""Apache Kafka with the plugin: what readers see of transactions in remote storage (TransactionsWithTieredStoreTest)."""
+"""Apache Kafka with the plugin: what readers see of transactions in remote storage
+(TransactionsWithTieredStoreTest).
+"""
 
 import asyncio
 import time
@@ -44,7 +46,9 @@ async def test_aborted_records_are_visible_only_to_read_uncommitted(
 async def test_undecided_records_are_neither_copied_nor_seen(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
-    """Readers of committed records end at the last stable offset, remote data or not, and so do searches by time (SR-16, SR-26)."""
+    """Readers of committed records end at the last stable offset, remote data or not, and so do
+    searches by time (SR-16, SR-26).
+    """
     topic = await kafka_topics()
     decided = await java_clients.producer(f"{topic.name}-decided")
     undecided = await java_clients.producer(f"{topic.name}-undecided")
@@ -181,7 +185,9 @@ async def test_records_are_copied_exactly_once_from_one_topic_to_another(
 async def test_offsets_of_former_member_are_rejected(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
-    """Another generation, another member, a static member that was replaced; then offset and metadata as they were sent."""
+    """Another generation, another member, a static member that was replaced; then offset and
+    metadata as they were sent.
+    """
     topic = await kafka_topics()
     await commit_as_former_members(java_clients, topic.name)
     seen = await seen_from_remote(java_clients, topic, end=8)
@@ -193,7 +199,10 @@ async def test_offsets_of_former_member_are_rejected(
 async def test_a_replica_that_starts_within_a_transaction_hides_its_aborted_records(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients, destination: str
 ) -> None:
-    """The record is remote and its marker local. Without the plugin's help, Kafka discards the snapshot that connects them."""
+    """The record is remote and its marker local.
+
+    Without the plugin's help, Kafka discards the snapshot that connects them.
+    """
     topic = await kafka_topics()
     producer = await java_clients.producer(topic.name)
     await producer.init()

@@ -65,7 +65,9 @@ async def test_a_partition_moves_to_another_broker_and_its_leader_continues_copy
 async def test_only_a_deletion_takes_remote_data_and_never_that_of_a_new_topic_with_the_name(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """The first topic's deletion is still deferred when the second is created, and the second loses its leader's replica."""
+    """The first topic's deletion is still deferred when the second is created, and the second loses
+    its leader's replica.
+    """
     first = await kafka_topics(assignment=((1,),))
     await first.produce(records_of(3))
     await first.until_offsets(local_start=2, tiered=1)
@@ -140,9 +142,11 @@ async def test_a_replica_in_another_directory_reads_and_copies(
 async def test_restarted_brokers_with_lost_checkpoints_find_their_remote_part(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
-    """FetchFromLeaderWithCorruptedCheckpointTest, and the bounce of OffloadAndConsumeFromLeaderTest.
+    """FetchFromLeaderWithCorruptedCheckpointTest, and the bounce of
+    OffloadAndConsumeFromLeaderTest.
 
-    Of a topic that no other broker has, records were deleted up to the middle of a remote segment: they stay deleted (SR-25).
+    Of a topic that no other broker has, records were deleted up to the middle of a remote segment:
+    they stay deleted (SR-25).
     """
     topic = await kafka_topics(batches=1, assignment=((2, 1),))
     acked = await topic.produce(records_of(3))

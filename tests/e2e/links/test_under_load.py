@@ -1,4 +1,6 @@
-"""Moves topics from three brokers of Apache Kafka, while they are written to, compacted and expired, and processes restart."""
+"""Moves topics from three brokers of Apache Kafka, while they are written to, compacted and
+expired, and processes restart.
+"""
 
 import asyncio
 import itertools
@@ -105,7 +107,9 @@ async def assert_ranges_are_equal(move, topic, rng):
 async def test_both_sides_are_equal_after_leader_changes_compaction_and_expiry(
     kafka_installation, kafka_plugin, java_process, tmp_path, has_plugin
 ):
-    """Each replica compacts by itself, so only `thinned`, which is linked once its compaction has stopped, is equal byte for byte."""
+    """Each replica compacts by itself, so only `thinned`, which is linked once its compaction has
+    stopped, is equal byte for byte.
+    """
     # Kafka serves one remote segment in each fetch. With more of them, a comparison on two cores falls behind the load.
     tiering = TIERED | {"segment_ms": "8000"} if has_plugin else {}
     rng, errors = random.Random(2), []

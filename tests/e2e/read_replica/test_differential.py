@@ -300,7 +300,9 @@ async def test_it_starts_and_serves_while_every_broker_of_the_source_is_down(sou
 
 
 async def test_it_has_the_log_start_of_the_source_after_a_crash_that_follows_a_deletion(source):
-    """Kafka acknowledges DeleteRecords without calling a plugin, and can itself return to the earlier start after a crash."""
+    """Kafka acknowledges DeleteRecords without calling a plugin, and can itself return to the
+    earlier start after a crash.
+    """
     topic = await source.topic((2,))
     await topic.write(8)
     await topic.tier()

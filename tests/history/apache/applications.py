@@ -1,4 +1,7 @@
-"""A plain producer, a read-process-write application, and the consumer that checks. They start again after any error."""
+"""A plain producer, a read-process-write application, and the consumer that checks.
+
+They start again after any error.
+"""
 
 import queue
 import time
@@ -183,8 +186,9 @@ class Applications:
     def _producer(self, settings):
         """Returns a producer with one request in flight.
 
-        Kafka accepts any first sequence number from a producer that a partition does not know, tiered or not. If a broker refuses
-        the first batches and then becomes leader, it appends a later one, and librdkafka reports the earlier ones as delivered.
+        Kafka accepts any first sequence number from a producer that a partition does not know,
+        tiered or not. If a broker refuses the first batches and then becomes leader, it appends a
+        later one, and librdkafka reports the earlier ones as delivered.
         """
         return Producer(
             CLIENT

@@ -28,7 +28,9 @@ class Checks:
         self._cluster = site.cluster
 
     async def after_round(self):
-        """The cluster recovers, no log starts later than was allowed, and the running consumers have got the right records."""
+        """The cluster recovers, no log starts later than was allowed, and the running consumers
+        have got the right records.
+        """
         site = self._site
         site.end_round()
         await self._cluster.until_in_sync()

@@ -203,7 +203,9 @@ class ApacheCluster(ObservedStack):
         return list(filter(None, logs))
 
     async def stored_bytes(self, place):
-        """Returns the size that `retention.bytes` limits: the remote segments, and the local ones that reach beyond them."""
+        """Returns the size that `retention.bytes` limits: the remote segments, and the local ones
+        that reach beyond them.
+        """
         logs, remote = self.local_segments(place), await self.segments(place)
         end = max((segment.end_offset + 1 for segment in remote), default=0)
         uncopied = []

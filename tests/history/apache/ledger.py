@@ -70,7 +70,9 @@ class Ledger:
         )
 
     def promises(self):
-        """The acknowledged plain records, and the attempts that a later commit proves to have ended. Take them before reading."""
+        """The acknowledged plain records, and the attempts that a later commit proves to have
+        ended. Take them before reading.
+        """
         plain = {
             token
             for token, each in enumerate(self.sent[:])

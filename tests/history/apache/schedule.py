@@ -64,8 +64,9 @@ class Step(NamedTuple):
 def random_steps(seed, count, kinds=KINDS, upgrades=0):
     """Returns rounds with at most one operation on each target, and `count` in all.
 
-    Operations are dealt from shuffled decks, so a long run has every kind. The first of the `upgrades` is that of the plugin,
-    and has the first round to itself, because released plugins have known faults. Those of Kafka divide the run evenly.
+    Operations are dealt from shuffled decks, so a long run has every kind. The first of the
+    `upgrades` is that of the plugin, and has the first round to itself, because released plugins
+    have known faults. Those of Kafka divide the run evenly.
     """
     if unknown := set(kinds) - set(KINDS):
         raise ValueError(f"unknown operations {sorted(unknown)}; choose from {', '.join(KINDS)}")

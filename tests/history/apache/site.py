@@ -135,7 +135,10 @@ class Site:
         )
 
     def end_round(self):
-        """Allows what the round's retention settings may have deleted. A limit on age lasts no longer than its round."""
+        """Allows what the round's retention settings may have deleted.
+
+        A limit on age lasts no longer than its round.
+        """
         for topic, age_ms in self._min_ages_ms.items():
             for place in self.places(topic):
                 allowance = self.allowances[place]

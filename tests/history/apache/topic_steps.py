@@ -125,9 +125,12 @@ async def disable_tiering(site, topic, _):
 
 
 async def recreate_topic(site, topic, _):
-    """Deletes a topic and creates it again. The replica's consumer is far ahead of the new topic, and must be reset to its start.
+    """Deletes a topic and creates it again.
 
-    The source's consumer is restarted, because librdkafka can stall at Kafka when a partition's leader epoch falls.
+    The replica's consumer is far ahead of the new topic, and must be reset to its start.
+
+    The source's consumer is restarted, because librdkafka can stall at Kafka when a partition's
+    leader epoch falls.
     """
     applications, places = site.applications, site.places(topic)
     await asyncio.wrap_future(applications.burst(places, _HEAD_START))

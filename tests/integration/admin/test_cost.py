@@ -166,11 +166,12 @@ async def test_segments_of_apache_kafka_are_totalled_across_pages(metadata_serve
                 values,
             )
             await connection.execute(
-                "INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, end_offset, broker_id,"
-                " max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,"
-                " txn_index_empty, version, created_at_ms, updated_at_ms)"
-                " SELECT gen_random_uuid(), %(id)s, p, 10 * s, 10 * s + 9, 1, p - 1, 77, 100 * s, (s < 3)::int,"
-                " '{0}', ARRAY[10 * s], true, s, 0, 0 FROM generate_series(0, %(last)s::int) p, generate_series(1, 3) s",
+                "INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, "
+                "end_offset, broker_id, max_timestamp_ms, event_timestamp_ms, segment_size_bytes, "
+                "state, leader_epochs, leader_epoch_offsets, txn_index_empty, version, "
+                "created_at_ms, updated_at_ms) SELECT gen_random_uuid(), %(id)s, p, 10 * s, 10 * "
+                "s + 9, 1, p - 1, 77, 100 * s, (s < 3)::int, '{0}', ARRAY[10 * s], true, s, 0, 0 "
+                "FROM generate_series(0, %(last)s::int) p, generate_series(1, 3) s",
                 values,
             )
     async with session_of(f"127.0.0.1:{metadata_server.port}") as session:

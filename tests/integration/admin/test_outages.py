@@ -23,7 +23,9 @@ QUICK = GrpcServerSettings(drain_grace_s=0, probe_interval_s=0.05, probe_deadlin
 
 @pytest.fixture
 def mounted(monkeypatch):
-    """While `reads` or `writes` is clear, a store in a folder called `hanging` blocks their threads, as a lost mount does."""
+    """While `reads` or `writes` is clear, a store in a folder called `hanging` blocks their
+    threads, as a lost mount does.
+    """
     events = SimpleNamespace(reads=threading.Event(), writes=threading.Event())
     request = FilesystemObjectStore.request
 

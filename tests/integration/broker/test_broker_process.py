@@ -190,7 +190,9 @@ def bring_back(log_dir: Path) -> None:
 async def test_partitions_of_unusable_log_dir_are_unavailable_until_it_returns(
     tmp_path: Path, metadata_address: str
 ) -> None:
-    """KAFKA_STORAGE_ERROR, never an empty log; other partitions and new topics work, and nothing acknowledged is lost."""
+    """KAFKA_STORAGE_ERROR, never an empty log; other partitions and new topics work, and nothing
+    acknowledged is lost.
+    """
     dirs = tmp_path / "a", tmp_path / "b"
     properties = write_properties(
         tmp_path / "server.properties",

@@ -66,7 +66,10 @@ def values(tmp_path):
 
 @pytest.mark.parametrize("key_password", [STORE_PASSWORD, KEY_PASSWORD], ids=["shared", "own"])
 async def test_jks_stores(start_broker, tmp_path, key_password):
-    """The key store also has the CA, as in Kafka's manual. The type of the trust store is wrong, and its content decides."""
+    """The key store also has the CA, as in Kafka's manual.
+
+    The type of the trust store is wrong, and its content decides.
+    """
     folder = tmp_path / "our stores"
     folder.mkdir()
     (folder / "ca.pem").write_bytes(OURS.certificate)

@@ -99,8 +99,9 @@ async def test_a_takeover_that_finds_the_mirror_ahead_stops_the_cluster(journal_
     await ordered(services, await new_commit(services))
     await owner.stop()
     services.sql(
-        "DELETE FROM journal; DELETE FROM coordinated_chunk; UPDATE coordinated_log SET end_offset = 0;"
-        "UPDATE journal_shard SET head_sequence = 0, checkpoint_sequence = 0, head_hash = decode(repeat('00', 16), 'hex')"
+        "DELETE FROM journal; DELETE FROM coordinated_chunk; UPDATE coordinated_log SET "
+        "end_offset = 0;UPDATE journal_shard SET head_sequence = 0, checkpoint_sequence = 0, "
+        "head_hash = decode(repeat('00', 16), 'hex')"
     )
 
     successor = await services.start_coordinator()

@@ -100,7 +100,10 @@ async def announce(stub: Any) -> None:
 async def test_copy_has_one_trace_and_updates_metrics(
     tmp_path: Path, otlp_collector: OtlpCollector
 ) -> None:
-    """The run is the root; the broker's part of the copy lies below it. Descriptions of logs serve many runs and are on their own."""
+    """The run is the root; the broker's part of the copy lies below it.
+
+    Descriptions of logs serve many runs and are on their own.
+    """
     broker = SimulatedBroker()
     log = broker.add(SimulatedLog(TIP))
     log.roll(1)

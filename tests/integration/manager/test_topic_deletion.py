@@ -1,4 +1,6 @@
-"""A deleted topic loses its remote data, whatever dies meanwhile: the real metadata service, managers that come and go."""
+"""A deleted topic loses its remote data, whatever dies meanwhile: the real metadata service,
+managers that come and go.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator

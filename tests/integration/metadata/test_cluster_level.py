@@ -151,8 +151,9 @@ async def test_an_older_cluster_must_stop_for_its_migration(metadata_dsn, monkey
     await migrate(options, previous_release.SCHEMA)
     sql(
         metadata_dsn,
-        "INSERT INTO broker (broker_id, incarnation, broker_epoch, endpoints, rack, broker_log_address, log_dirs, alive, lease_expires_at, replaced_incarnations)"
-        " VALUES (7, '', 1, '[]', '', '', '{}', true, now() + interval '1 hour', '{}')",
+        "INSERT INTO broker (broker_id, incarnation, broker_epoch, endpoints, rack, "
+        "broker_log_address, log_dirs, alive, lease_expires_at, replaced_incarnations) VALUES (7, "
+        "'', 1, '[]', '', '', '{}', true, now() + interval '1 hour', '{}')",
     )
     await is_refused(previous_release.SCHEMA, "broker 7")
 

@@ -200,7 +200,10 @@ async def test_a_log_end_is_no_newer_than_the_report_of_a_possible_successor(
     await report(metadata_channel, cluster_id, 2, OLD)
     async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
         await connection.execute(
-            "UPDATE kafka_broker SET measured_at = now() - interval '1 h', reported_at = now() - %s::interval WHERE broker_id = 2",
+            (
+                "UPDATE kafka_broker SET measured_at = now() - interval '1 h', reported_at = "
+                "now() - %s::interval WHERE broker_id = 2"
+            ),
             [silent_for],
         )
     [end] = [end for end in await ends_of(metadata_channel) if end.log_end_offset == 35]

@@ -33,7 +33,9 @@ async def lost(cluster):
 
 
 async def written(lost, *batches):
-    """Returns the entries of batches, each in a file of its own, and of markers, which are functions of their offsets."""
+    """Returns the entries of batches, each in a file of its own, and of markers, which are
+    functions of their offsets.
+    """
     return [
         each(offset) if callable(each) else placed((await lost.upload(T, each))[0], offset)
         for offset, each in enumerate(batches)

@@ -1,4 +1,6 @@
-"""A store falls silent. All kinds of store share these connections, whose own timeouts are too long here to be what helps."""
+"""A store falls silent. All kinds of store share these connections, whose own timeouts are too long
+here to be what helps.
+"""
 
 import asyncio
 import socket

@@ -11,7 +11,9 @@ WRITES_BOTH = "import sys; print('out', flush=True); print('wrong', file=sys.std
 
 
 def still_running(folder: Path) -> list[str]:
-    """Ids of the processes that wrote theirs into a folder; none did on a machine too busy to start an interpreter in time."""
+    """Ids of the processes that wrote theirs into a folder; none did on a machine too busy to start
+    an interpreter in time.
+    """
     pids = [path.read_text() for path in folder.glob("pid")]
     return [pid for pid in pids if pid and Path(f"/proc/{pid}").exists()]
 

@@ -1,4 +1,6 @@
-"""The requests that many segments cost on their way out, through real services and S3, and what an interruption leaves."""
+"""The requests that many segments cost on their way out, through real services and S3, and what an
+interruption leaves.
+"""
 
 import asyncio
 import itertools

@@ -52,7 +52,10 @@ async def trash(cluster, *topics):
 
 @asynccontextmanager
 async def then_rebuilt(cluster, backup=None, brokers=(1,)):
-    """No manifest is written in the body, as before the cluster level that waits for one. Then the database is lost or rolled back, and rebuilt twice."""
+    """No manifest is written in the body, as before the cluster level that waits for one.
+
+    Then the database is lost or rolled back, and rebuilt twice.
+    """
 
     async def do_nothing(*_, **__):
         return
@@ -150,7 +153,8 @@ async def test_a_deleted_coordinated_topic_stays_beside_its_successor_until_it_i
     await cluster.write("coordinated", 5)
     await cluster.stop_all()
     await execute(
-        "UPDATE deleted_topic SET deleted_ms = deleted_ms - 86000000, kept_until_ms = kept_until_ms - 86000000 RETURNING 1"
+        "UPDATE deleted_topic SET deleted_ms = deleted_ms - 86000000, kept_until_ms = "
+        "kept_until_ms - 86000000 RETURNING 1"
     )
     await execute("UPDATE broker SET lease_expires_at = now() RETURNING 1")
     [(now_ms,)] = await execute("SELECT (extract(epoch FROM now()) * 1000)::bigint")

@@ -1,4 +1,7 @@
-"""Deleted records move from the leader to a segment, and from there to the store's trash. No command misses them on their way."""
+"""Deleted records move from the leader to a segment, and from there to the store's trash.
+
+No command misses them on their way.
+"""
 
 import asyncio
 import dataclasses

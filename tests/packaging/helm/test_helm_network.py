@@ -1,4 +1,6 @@
-"""No port of the chart is open, and no token crosses a network in the clear, unless the operator states that the network is private."""
+"""No port of the chart is open, and no token crosses a network in the clear, unless the operator
+states that the network is private.
+"""
 
 import pytest
 from aquifer_broker.config.exposure import check_exposure

@@ -1,4 +1,7 @@
-"""The coordinator's real loops in virtual time, under faults that a seed chooses. `AQUIFER_TEST_SEEDS` sets their number."""
+"""The coordinator's real loops in virtual time, under faults that a seed chooses.
+
+`AQUIFER_TEST_SEEDS` sets their number.
+"""
 
 import asyncio
 import os
@@ -89,7 +92,9 @@ class Brokers:
                 await asyncio.sleep(0.05)
 
     async def retry(self, key, producer):
-        """Sends each batch until it is accepted, and then the last ones again in new files, which must all be duplicates."""
+        """Sends each batch until it is accepted, and then the last ones again in new files, which
+        must all be duplicates.
+        """
         call, offsets = self.caller(), []
         while self.is_busy:
             await asyncio.sleep(self._rng.uniform(0, 2))

@@ -1,6 +1,7 @@
 """Only members of the current coordinator commit, despite stale views, pauses and expired leases.
 
-Real coordinators of brokers over the real stores of the metadata service; the model knows who coordinates at any moment, and since when.
+Real coordinators of brokers over the real stores of the metadata service; the model knows who
+coordinates at any moment, and since when.
 """
 
 import asyncio

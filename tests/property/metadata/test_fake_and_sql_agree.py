@@ -1,6 +1,7 @@
 """The in-memory and SQL managers return the same results and errors for any operations.
 
-Memory is the model. A write may die before any of its statements, as with a process that is killed there, and is then repeated.
+Memory is the model. A write may die before any of its statements, as with a process that is killed
+there, and is then repeated.
 """
 
 import asyncio

@@ -7,7 +7,9 @@ from simulation.cuts.topology import role_of
 from simulation.model.rules import PATHS, Problem
 
 PATH_S, ZONE_S, FINDING_S = 10, 15, 30
-"""The longest pause if a path or host is lost, the longest if a zone is, and the time that `status` has to name either."""
+"""The longest pause if a path or host is lost, the longest if a zone is, and the time that `status`
+has to name either.
+"""
 
 
 class Work(NamedTuple):
@@ -31,7 +33,10 @@ def judge_pause(cut, work, pause_s):
 
 
 def judge_findings(cut, findings, labels):
-    """Yields a problem unless every suspect is named, and both ends of one path in one finding. `labels` has a pattern for each host."""
+    """Yields a problem unless every suspect is named, and both ends of one path in one finding.
+
+    `labels` has a pattern for each host.
+    """
     texts = [f"{each['subject']} {each['cause']}" for each in findings]
     if cut.name.startswith("zone."):
         texts = [" ".join(texts)]

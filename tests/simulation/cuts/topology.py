@@ -1,4 +1,7 @@
-"""Who needs whom, which packets a cut drops, and whether it leaves a working path. Nothing here looks at the product."""
+"""Who needs whom, which packets a cut drops, and whether it leaves a working path.
+
+Nothing here looks at the product.
+"""
 
 import itertools
 from typing import NamedTuple
@@ -38,8 +41,8 @@ def zone_of(name):
 def cuts_between(roles):
     """Returns the names of the cuts between a caller's and a callee's role, by their direction.
 
-    `A.to.B` drops the packets from A to B, `A.from.B` those from B to A, and `A.and.B` both. A role stands for one replica, and
-    `all-ROLE` for every one.
+    `A.to.B` drops the packets from A to B, `A.from.B` those from B to A, and `A.and.B` both. A role
+    stands for one replica, and `all-ROLE` for every one.
     """
     caller, callee = roles
     sides = [(caller, callee)]

@@ -20,7 +20,10 @@ _COORDINATED = ("storage", "coordinator")
 
 
 class ImpatientClient(Client):
-    """A client with short time-outs, which knows nothing of the cut. It asks the broker that answered last for metadata."""
+    """A client with short time-outs, which knows nothing of the cut.
+
+    It asks the broker that answered last for metadata.
+    """
 
     max_backoff_s = 0.25
 
@@ -84,7 +87,10 @@ class User:
 
 
 def users_of(life):
-    """Yields the users of each partition. A coordinated topic also gets an application, with its group and transactions."""
+    """Yields the users of each partition.
+
+    A coordinated topic also gets an application, with its group and transactions.
+    """
     cluster, state = life.site.cluster, STATES[life.history[0]]
     on_disks = state.has("disks")
     needs = ("storage",) if "diskless.enable" in state.configs else ()

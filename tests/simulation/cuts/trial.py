@@ -80,7 +80,10 @@ class _Trials:
         await self._observe(cut, f"after {name}", clearing, 0)
 
     async def _await_naming(self, cut, labels):
-        """Brokers do not probe each other, and stateless ones rarely talk. A cut between two counts once either has used that path."""
+        """Brokers do not probe each other, and stateless ones rarely talk.
+
+        A cut between two counts once either has used that path.
+        """
         problems = await self._watch_status(
             lambda findings: rule.judge_findings(cut, findings, labels), rule.PATH_S, rule.FINDING_S
         )
@@ -146,7 +149,10 @@ class _Trials:
         return any(len(each) > 1 for each in self._terms.values())
 
     def _choose(self, names, others):
-        """Aims a cut at the replica that was called most, such as a shard's owner. Of brokers, it favours the group's coordinator."""
+        """Aims a cut at the replica that was called most, such as a shard's owner.
+
+        Of brokers, it favours the group's coordinator.
+        """
         hosts = self._hosts
         if role_of(names[0]) == "broker":
             return world.chance.choice(

@@ -1,4 +1,7 @@
-"""The database is lost with every process, at the moment when an operation is acknowledged. The rebuild must undo none."""
+"""The database is lost with every process, at the moment when an operation is acknowledged.
+
+The rebuild must undo none.
+"""
 
 import asyncio
 from functools import partial
@@ -82,7 +85,10 @@ def _event_name(operation, state):
 
 
 async def _lose_all_after(site, *, operation, state):
-    """Takes a life in that state that has had no operation. What the operation has claimed must hold after the rebuild."""
+    """Takes a life in that state that has had no operation.
+
+    What the operation has claimed must hold after the rebuild.
+    """
     await site.operations_done()
     # With a durable database, the other lives' last writes are then mirrored too.
     await asyncio.sleep(_MIRROR_S)

@@ -1,4 +1,7 @@
-"""A rebuild meets a bucket that lacks objects, or has damaged ones. The model knows nothing of that, so it excuses no record."""
+"""A rebuild meets a bucket that lacks objects, or has damaged ones.
+
+The model knows nothing of that, so it excuses no record.
+"""
 
 import asyncio
 import re
@@ -51,7 +54,10 @@ async def _repeat(site, work):
 
 
 def _ends_of_mirror(objects):
-    """Returns the objects with each shard's last round. Nothing shows that those are missing, so no rebuild waits for them."""
+    """Returns the objects with each shard's last round.
+
+    Nothing shows that those are missing, so no rebuild waits for them.
+    """
     found = [each for key in objects if (each := re.fullmatch(_MIRROR, key))]
     last = {
         shard: max(int(e[2]) for e in found if e[1] == shard) for shard in {e[1] for e in found}
@@ -133,7 +139,10 @@ async def heal_late_segments(site):
 
 @side_event
 async def lose_rounds(site):
-    """Mirror objects are lost for good with the database. Later batches of the same producers tell where theirs belong."""
+    """Mirror objects are lost for good with the database.
+
+    Later batches of the same producers tell where theirs belong.
+    """
     keys = await _repeat(site, Life.write)
     site.cluster.kill(*site.cluster.names)
     for key in keys:

@@ -31,7 +31,9 @@ def _best_state(operation):
 
 
 def _scripts(chance):
-    """Yields scripts with each operation in each state, each pair in turn and overlapping, and each command again after each operation."""
+    """Yields scripts with each operation in each state, each pair in turn and overlapping, and each
+    command again after each operation.
+    """
     for first in OPERATIONS:
         if first in _COMMANDS:
             yield from ((state, first) for state in STATES if state != _RICHEST)

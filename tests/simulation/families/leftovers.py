@@ -1,4 +1,6 @@
-"""The sweep of old objects meets the data of abandoned uploads, and that of live segments whose manifests are missing."""
+"""The sweep of old objects meets the data of abandoned uploads, and that of live segments whose
+manifests are missing.
+"""
 
 import asyncio
 

@@ -1,4 +1,7 @@
-"""Under each lasting shortage, topics of each kind on disks come and go, and a broker is replaced. That is repeated after the shortage."""
+"""Under each lasting shortage, topics of each kind on disks come and go, and a broker is replaced.
+
+That is repeated after the shortage.
+"""
 
 from simulation.operations.shortages import CROWDED
 from simulation.plan import Plan

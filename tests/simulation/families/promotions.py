@@ -1,4 +1,6 @@
-"""A promotion that has last records to copy is disturbed at each of its calls, or runs while clients write. The operator then repeats it."""
+"""A promotion that has last records to copy is disturbed at each of its calls, or runs while
+clients write. The operator then repeats it.
+"""
 
 import asyncio
 from functools import partial
@@ -63,7 +65,10 @@ def _has_worked(operation, is_promoted):
 
 
 async def _promote_past_write(life, *, operation, call):
-    """A forgotten producer writes once, while the manager is at a call. Its records must arrive, or the command must fail."""
+    """A forgotten producer writes once, while the manager is at a call.
+
+    Its records must arrive, or the command must fail.
+    """
 
     async def write():
         async with at_call([life.site.cluster.processes["manager"]], call):
@@ -76,7 +81,10 @@ async def _promote_past_write(life, *, operation, call):
 
 
 async def _promote_under_load(life, *, operation):
-    """Producers write, with and without transactions, until the command ends. A fence must let it succeed all the same."""
+    """Producers write, with and without transactions, until the command ends.
+
+    A fence must let it succeed all the same.
+    """
     is_over = False
 
     async def write():

@@ -21,7 +21,9 @@ _DELETIONS = (
 
 @side_event
 async def delay_declarations(site):
-    """No broker can declare a log start until the round's recovery, as if it were the last to reach a restarted metadata service."""
+    """No broker can declare a log start until the round's recovery, as if it were the last to reach
+    a restarted metadata service.
+    """
     world.failing_methods.add("DeclareLogStarts")
 
     async def repair():

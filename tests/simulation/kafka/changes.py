@@ -1,4 +1,6 @@
-"""What users change in Kafka. Each change returns at once, with whether it was possible; Kafka's work follows in the background."""
+"""What users change in Kafka. Each change returns at once, with whether it was possible; Kafka's
+work follows in the background.
+"""
 
 from simulation.kafka.stand_in.controller import BROKER_IDS
 from simulation.machine.world import world

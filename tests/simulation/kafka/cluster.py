@@ -17,7 +17,10 @@ _REPLICA, _REPLICA_METADATA, _SUCCESSOR = "stateless-1", "replica-metadata", "br
 
 
 class KafkaCluster(Cluster):
-    """The services, Kafka's brokers, and a read replica with its own metadata service. The replica is the only one of `brokers`."""
+    """The services, Kafka's brokers, and a read replica with its own metadata service.
+
+    The replica is the only one of `brokers`.
+    """
 
     def __init__(self):
         super().__init__(Layout(disks=0, stateless=1, coordinators=0))

@@ -57,7 +57,10 @@ async def _complete(step, life):
 
 
 async def _overlap(first, second, life):
-    """Returns whether the first step was possible. The second follows while Kafka deletes its first or second object."""
+    """Returns whether the first step was possible.
+
+    The second follows while Kafka deletes its first or second object.
+    """
     is_accepted = await _begin(first, life)
     await asyncio.sleep(world.chance.uniform(0, 0.5) if second in changes.CHANGES else 1.7)
     await checks.verify(life, is_midway=True)

@@ -1,8 +1,9 @@
 """A real PostgreSQL that tells simulated time, and runs one statement at a time.
 
-A statement runs to its end while the simulation waits. One that waits for a lock is parked, and is looked at again after
-each later statement. Its server process is stopped meanwhile, because two that wait for one row would race for it.
-Every cluster gets a fresh copy of a server, because transaction ids reach the product's messages.
+A statement runs to its end while the simulation waits. One that waits for a lock is parked, and is
+looked at again after each later statement. Its server process is stopped meanwhile, because two
+that wait for one row would race for it. Every cluster gets a fresh copy of a server, because
+transaction ids reach the product's messages.
 """
 
 import asyncio
@@ -209,7 +210,10 @@ def _look_at_parked():
 
 
 class _Path:
-    """The network between a process and its session. In a cut, each end keeps to the time-outs that the product has asked for."""
+    """The network between a process and its session.
+
+    In a cut, each end keeps to the time-outs that the product has asked for.
+    """
 
     def __init__(self, connection):
         self.process, self._connection = world.running, connection

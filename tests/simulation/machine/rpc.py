@@ -341,7 +341,10 @@ class _Channel:
         return self._connection
 
     def failure(self):
-        """Says why there is no connection, or returns None while the first attempt has time left. Later calls fail at once."""
+        """Says why there is no connection, or returns None while the first attempt has time left.
+
+        Later calls fail at once.
+        """
         if not any(world.is_cut(self.process.host, each) for each in self._hosts):
             return _REFUSED
         self._dialing_s = self._dialing_s or world.now_s

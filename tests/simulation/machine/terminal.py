@@ -30,7 +30,10 @@ _MAX_COMMAND_S = 300
 
 @dataclass(frozen=True, kw_only=True)
 class Outcome:
-    """`code` is None after a kill, and `interrupted` is the call at which anything happened. It `has_asked` if it has read an answer."""
+    """`code` is None after a kill, and `interrupted` is the call at which anything happened.
+
+    It `has_asked` if it has read an answer.
+    """
 
     words: tuple[str, ...]
     code: int | None
@@ -103,7 +106,10 @@ class _Command(Process):
 
 
 async def run_command(words, options, library, kind=None, is_chosen=lambda _: False):
-    """Runs a command with further `options`. It is interrupted at the first call for which `is_chosen` accepts the calls so far."""
+    """Runs a command with further `options`.
+
+    It is interrupted at the first call for which `is_chosen` accepts the calls so far.
+    """
     process = _Command(kind, is_chosen)
     process.call_soon(greenlet.greenlet(process.main).switch, [*words, *options], library)
     deadline = process.call_later(_MAX_COMMAND_S, process.end, CRASHED)

@@ -1,6 +1,7 @@
 """Simulated processes that share one thread, one clock and one seed.
 
-Each process is an event loop of its own. So a kill only has to stop running that loop, and no `finally` block of the victim runs.
+Each process is an event loop of its own. So a kill only has to stop running that loop, and no
+`finally` block of the victim runs.
 """
 
 import asyncio
@@ -27,7 +28,10 @@ real_sleep = time.sleep
 
 
 class World:
-    """Runs whichever process has work, and otherwise moves the clock to the next timer. Each run needs a fork of its own."""
+    """Runs whichever process has work, and otherwise moves the clock to the next timer.
+
+    Each run needs a fork of its own.
+    """
 
     def __init__(self):
         self.chance = random.Random(0)
@@ -100,7 +104,10 @@ class World:
                 connection.fall_silent()
 
     def unless_healed(self, delay_s, callback, process):
-        """Calls a function if the cuts last that much longer. Unlike real keepalives, this costs a whole network nothing."""
+        """Calls a function if the cuts last that much longer.
+
+        Unlike real keepalives, this costs a whole network nothing.
+        """
         self._silence_timers.append(process.call_later(delay_s, callback))
 
     def heal(self, max_delay_s=0):

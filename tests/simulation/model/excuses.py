@@ -1,6 +1,9 @@
-"""Every reason for which a promise does not apply. A record may be missing only if no copy survives, or if a user asked for that.
+"""Every reason for which a promise does not apply.
 
-The simulation tells this module what users have asked for and what has happened. It never sees what a command has printed.
+A record may be missing only if no copy survives, or if a user asked for that.
+
+The simulation tells this module what users have asked for and what has happened. It never sees what
+a command has printed.
 """
 
 import math
@@ -108,14 +111,19 @@ def erasure_bound_s(clock_lead_s: float = 0) -> float:
 
 
 def is_erased(log: Log, record: Record, family: Sequence[Log]) -> bool:
-    """Whether `aquifer trash empty` must remove a record's bytes. A restored topic of its family may share its segment."""
+    """Whether `aquifer trash empty` must remove a record's bytes.
+
+    A restored topic of its family may share its segment.
+    """
     deletion = record.excused.deletion
     is_wanted = log.excused.is_erased or (deletion is not None and deletion.is_erased)
     return is_wanted and not any(each.origin and each.topic for each in family)
 
 
 def may_outlast_tombstone(log: Log, value: Record, family: Sequence[Log]) -> bool:
-    """Whether a value may stay in the bucket: its topic sets no bound, or it was deleted first and is kept or restored."""
+    """Whether a value may stay in the bucket: its topic sets no bound, or it was deleted first and
+    is kept or restored.
+    """
     has_bound = "max.compaction.lag.ms" in log.configs and not log.excused.policies[0].compaction_s
     if not (log.is_live and is_coordinated(log.configs) and has_bound):
         return True
@@ -135,7 +143,10 @@ def is_in_trash(log: Log) -> bool:
 
 
 def may_skip(group: Group, log: Log, record: Record) -> bool:
-    """Whether a group may be past a record that it has not got. It may have read from a replica that had compacted more."""
+    """Whether a group may be past a record that it has not got.
+
+    It may have read from a replica that had compacted more.
+    """
     is_compacted = record.excused.was_compacted and is_overwritten(log, record)
     # `aquifer consume` prints no header, so nobody knows whether it has got a tombstone.
     return record.token in group.excused.skipped or is_compacted or record.is_tombstone
@@ -220,7 +231,10 @@ def ask_to_expire(log: Log) -> None:
 
 
 def apply_policies(log: Log, survey: Survey) -> list[Record]:
-    """Allows what retention and compaction may have done since the topic was last seen. Returns the records that were safe until now."""
+    """Allows what retention and compaction may have done since the topic was last seen.
+
+    Returns the records that were safe until now.
+    """
     excused, now_s = log.excused, time.time()
     active = [each for each in excused.policies if excused.may_expire and not each.is_paused]
     for policy in active:
@@ -234,7 +248,10 @@ def apply_policies(log: Log, survey: Survey) -> list[Record]:
 
 
 def ask_to_keep_less(log: Log, before: Policy, after: Policy, survey: Survey) -> list[Record]:
-    """Notes a topic's own setting that ends the grace period of records outside the store's trash. Returns those that were owed."""
+    """Notes a topic's own setting that ends the grace period of records outside the store's trash.
+
+    Returns those that were owed.
+    """
     ends_all = after.compaction_s < before.compaction_s
     ends_untiered = before.is_copied and not after.is_copied
     owed = restorable(log)
@@ -389,7 +406,9 @@ def command_failed(logs: Iterable[Log]) -> None:
 
 
 def database_lost(logs: Sequence[Log], lost_s: float, manifest: Manifest, survey: Survey) -> None:
-    """Excuses what only the database had: a share group's last progress, and recent changes that were never acknowledged."""
+    """Excuses what only the database had: a share group's last progress, and recent changes that
+    were never acknowledged.
+    """
     recent_s = lost_s - _BUCKET_LAG_S
     is_in_doubt = any(_is_recent(log.excused.doubted_s) or LINKED in log.configs for log in logs)
     for log in logs:
@@ -412,7 +431,8 @@ def last_changes_lost(
 ) -> None:
     """Excuses acknowledged changes too, because the bucket of a rebuild lacked them.
 
-    That is so for a replica of the bucket that lags, for a database that was wrongly stated to be durable, and beside Apache Kafka, which waits for no manifest.
+    That is so for a replica of the bucket that lags, for a database that was wrongly stated to be
+    durable, and beside Apache Kafka, which waits for no manifest.
     """
     recent_s = lost_s - _BUCKET_LAG_S
     for group in groups:
@@ -460,12 +480,18 @@ def _is_recent(calm_s: float) -> bool:
 
 
 def kafka_may_not_tier(log: Log) -> None:
-    """The trash has only what Kafka has copied. In an outage, its retention also expires the records of a copy that has failed."""
+    """The trash has only what Kafka has copied.
+
+    In an outage, its retention also expires the records of a copy that has failed.
+    """
     ask_for_policy(log, log.excused.policies[0]._replace(is_copied=False))
 
 
 def ask_kafka_to_delete(log: Log, records: Iterable[Record], survey: Survey) -> None:
-    """Notes DeleteRecords or the deletion of a topic. Kafka does not tier the records first, though a copy may be under way."""
+    """Notes DeleteRecords or the deletion of a topic.
+
+    Kafka does not tier the records first, though a copy may be under way.
+    """
     kafka_may_not_tier(log)
     ask_to_delete(log, records, survey)
 
@@ -548,7 +574,10 @@ def record_missed(log: Log, record: Record) -> None:
 
 
 def take_over(copy: Log, origin: Log) -> list[Record]:
-    """Notes that a topic of restored segments owes what it has served once. Returns the originals that it serves for the first time."""
+    """Notes that a topic of restored segments owes what it has served once.
+
+    Returns the originals that it serves for the first time.
+    """
     for original in origin.records[len(copy.records) :]:
         copy.records.append(replace(original, excused=RecordExcuses(is_written_off=True)))
     found, arrived = copy.found, []
@@ -570,7 +599,10 @@ def acceptance_confirmed(records: Iterable[Record]) -> None:
 
 
 def loss_accepted(log: Log, survey: Survey, numbers: Sequence[int] = ()) -> None:
-    """Notes `aquifer scrub --accept-loss` for some partitions, or for all. It must not give up a record that is still on the disks of all its replicas."""
+    """Notes `aquifer scrub --accept-loss` for some partitions, or for all.
+
+    It must not give up a record that is still on the disks of all its replicas.
+    """
     partitions = log.topic.partitions if log.topic and log.is_live else ()
     replicas = {each.partition_index: len(each.replica_nodes) for each in partitions}
     replicas = {
@@ -582,7 +614,10 @@ def loss_accepted(log: Log, survey: Survey, numbers: Sequence[int] = ()) -> None
 
 
 def auditable(log: Log) -> list[Record]:
-    """Returns the records that an audit sees now. The last reading may have some that a disaster has destroyed since."""
+    """Returns the records that an audit sees now.
+
+    The last reading may have some that a disaster has destroyed since.
+    """
     return [each for each in log.readable() if each.excused.lost_s <= log.read_s]
 
 

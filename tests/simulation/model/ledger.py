@@ -1,4 +1,7 @@
-"""What users have written, and what they have seen since. Only `excuses` changes an attribute that is called `excused`."""
+"""What users have written, and what they have seen since.
+
+Only `excuses` changes an attribute that is called `excused`.
+"""
 
 import math
 import re
@@ -135,7 +138,8 @@ class Record:
 
     `companions` are all records of its transaction, once a commit has been asked for.
 
-    It `is_processed` once its share group has tried to accept it. That was confirmed at `accepted_s`, by the calm clock.
+    It `is_processed` once its share group has tried to accept it. That was confirmed at
+    `accepted_s`, by the calm clock.
     """
 
     token: bytes

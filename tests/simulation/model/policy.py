@@ -1,4 +1,7 @@
-"""What the settings of a topic and its cluster allow to be deleted. It follows the manual, and shares no code with the product."""
+"""What the settings of a topic and its cluster allow to be deleted.
+
+It follows the manual, and shares no code with the product.
+"""
 
 import math
 from collections.abc import Container, Mapping

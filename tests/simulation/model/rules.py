@@ -147,7 +147,9 @@ def erased(log: Log) -> Iterator[Record]:
 
 
 def due_to_leave(logs: Sequence[Log]) -> Iterator[Record]:
-    """Yields the records whose bytes must leave the bucket, of a topic name and the topics that were restored from it."""
+    """Yields the records whose bytes must leave the bucket, of a topic name and the topics that
+    were restored from it.
+    """
     for log in logs:
         yield from (each for each in log.records if excuses.is_erased(log, each, logs))
         yield from (
@@ -176,7 +178,10 @@ def damaged_partitions(findings: Iterable[Mapping[str, Any]]) -> Iterator[tuple[
 
 
 def judge_hanging(first: Record) -> Iterator[Problem]:
-    """Yields a problem unless a disaster explains why a record's transaction hangs. The operator's remedy would hide it."""
+    """Yields a problem unless a disaster explains why a record's transaction hangs.
+
+    The operator's remedy would hide it.
+    """
     if not first.excused.may_hang:
         yield Problem(RECORDS, "a transaction hangs", (first,))
 

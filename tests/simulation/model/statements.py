@@ -1,4 +1,7 @@
-"""Holds commands to their words and exit codes, for rule 3. Words can add to what is owed, and never excuse a record."""
+"""Holds commands to their words and exit codes, for rule 3.
+
+Words can add to what is owed, and never excuse a record.
+"""
 
 import re
 import time
@@ -33,7 +36,10 @@ def judge_claims(claims: Iterable[Claim]) -> Iterator[Problem]:
 
 
 def judge_listing(log: Log, rows: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
-    """Compares a topic's rows in `aquifer trash list --json` with what the trash owes. That of a deleted topic has `deleted_ms`."""
+    """Compares a topic's rows in `aquifer trash list --json` with what the trash owes.
+
+    That of a deleted topic has `deleted_ms`.
+    """
     is_listed = any("deleted_ms" in row for row in rows)
     if excuses.is_in_trash(log) and not is_listed:
         yield Problem(TRUTH, "the trash does not list a deleted topic", detail=log.name)

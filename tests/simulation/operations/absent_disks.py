@@ -1,4 +1,7 @@
-"""Brokers that run without their disks until the round's recovery. The disks are unharmed, so none of their records may be lost."""
+"""Brokers that run without their disks until the round's recovery.
+
+The disks are unharmed, so none of their records may be lost.
+"""
 
 import shutil
 

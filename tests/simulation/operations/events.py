@@ -1,4 +1,7 @@
-"""What happens to the whole cluster. A process that an event leaves down or stalled returns after the round's operations."""
+"""What happens to the whole cluster.
+
+A process that an event leaves down or stalled returns after the round's operations.
+"""
 
 import asyncio
 import json
@@ -111,7 +114,10 @@ async def stop_coordinators(site):
 
 @event
 async def stall(site):
-    """A process is frozen, or is cut off from some others. The operations begin at once, or when its lease has expired."""
+    """A process is frozen, or is cut off from some others.
+
+    The operations begin at once, or when its lease has expired.
+    """
     cluster = site.cluster
     name = world.chance.choice([*cluster.brokers, *cluster.coordinators, "manager"])
     cluster.stall(name, world.chance.sample(cluster.names, world.chance.choice([0, 1, 3])))

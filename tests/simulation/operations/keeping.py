@@ -1,4 +1,7 @@
-"""Changes of the settings that decide what is kept. Each has two steps: `set_NAME`, and `reset_NAME`, which takes it back."""
+"""Changes of the settings that decide what is kept.
+
+Each has two steps: `set_NAME`, and `reset_NAME`, which takes it back.
+"""
 
 from functools import partial
 from typing import NamedTuple
@@ -15,7 +18,8 @@ from simulation.operations.settings import alter
 class Setting(NamedTuple):
     """Some topic configs, and the states that they matter to.
 
-    A setting of the cluster is made with the brokers' defaults for those configs, or else with `options` of a `service`.
+    A setting of the cluster is made with the brokers' defaults for those configs, or else with
+    `options` of a `service`.
     """
 
     configs: dict[str, str]

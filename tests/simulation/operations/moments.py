@@ -9,10 +9,12 @@ _PATIENCE_S = 40
 
 @asynccontextmanager
 async def at_call(processes, call, *, is_answered=False):
-    """Waits until one of some processes makes a gRPC call, and freezes that process during the block.
+    """Waits until one of some processes makes a gRPC call, and freezes that process during the
+    block.
 
     Args:
-        is_answered: The block begins once the call has taken effect, and its answer is lost. Otherwise the request is under way.
+        is_answered: The block begins once the call has taken effect, and its answer is lost.
+            Otherwise the request is under way.
     """
     reached = asyncio.get_running_loop().create_future()
 

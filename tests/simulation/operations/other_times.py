@@ -32,7 +32,10 @@ async def roll_back_disks(site):
 
 
 async def _roll_back(site, names):
-    """Starts brokers on their snapshots. A run's first such event takes them under load, and then lets the users go on."""
+    """Starts brokers on their snapshots.
+
+    A run's first such event takes them under load, and then lets the users go on.
+    """
     cluster, snapshots = site.cluster, world.root / "snapshots"
     if not snapshots.exists():
         disks.take_snapshot(snapshots)

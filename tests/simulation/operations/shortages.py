@@ -15,7 +15,9 @@ _SPARE_FILES = 16
 
 
 def until_recovery(site, shortage, values):
-    """The operator ends a shortage after the round, and restarts the broker if it has taken its log directory offline."""
+    """The operator ends a shortage after the round, and restarts the broker if it has taken its log
+    directory offline.
+    """
     cluster = site.cluster
     shortage.update({cluster.hosts[name]: value for name, value in values.items()})
 
@@ -54,7 +56,9 @@ for _name, _brokers in CROWDED.items():
 
 @side_event
 async def limit_files(site):
-    """Until `end_shortages`, each broker has enough files for a replica of every partition, and some more. None may run out."""
+    """Until `end_shortages`, each broker has enough files for a replica of every partition, and
+    some more. None may run out.
+    """
     cluster = site.cluster
     count = sum(len(life.log.topic.partitions) for life in site.lives) + _SPARE_FILES
     limits.file_limits.update({cluster.hosts[name]: count for name in cluster.disks})

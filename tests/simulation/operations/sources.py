@@ -1,4 +1,7 @@
-"""What happens to the source of the links. It is one broker with its own metadata service, and is whole again after the round."""
+"""What happens to the source of the links.
+
+It is one broker with its own metadata service, and is whole again after the round.
+"""
 
 import asyncio
 import shutil
@@ -37,7 +40,9 @@ async def _write_past_copies(site):
 
 @contextmanager
 def _harming_source(site, *, is_power_cut=False):
-    """Tells the model which records the block, which must not wait, destroys at the source before their copies have them."""
+    """Tells the model which records the block, which must not wait, destroys at the source before
+    their copies have them.
+    """
     on_source, places = frozenset([Copy(Medium.DISK, "the source")]), Places(site.source)
 
     def survey(log):

@@ -33,7 +33,9 @@ BUGS = (
         old="offset < self._latest.get(key)",
         new="offset <= self._latest.get(key)",
         rule=1,
-        scenario="stateless/in_wal_files/delete_topic,produce,produce,produce,produce,produce,restore,produce,enable_compaction",
+        scenario=(
+            "stateless/in_wal_files/delete_topic,produce,produce,produce,produce,produce,restore,produce,enable_compaction"
+        ),
     ),
     Bug(
         name="empty-directory-is-served",
@@ -114,7 +116,9 @@ BUGS = (
         old="each.code == FindingCode.CHECK_FAILED",
         new="each.code == FindingCode.CLOCK_WRONG",
         rule=3,
-        scenario="disks/single_replica/roll_back_disks,-,produce,produce,delete_topic,stop_coordinators,roll_back_disks,hours_pass,hours_pass,hours_pass,restore",
+        scenario=(
+            "disks/single_replica/roll_back_disks,-,produce,produce,delete_topic,stop_coordinators,roll_back_disks,hours_pass,hours_pass,hours_pass,restore"
+        ),
     ),
     Bug(
         name="aborted-records-are-served",
@@ -123,7 +127,9 @@ BUGS = (
         old="aborted += chosen",
         new="aborted += chosen[1:]",
         rule=1,
-        scenario="stateless/in_transaction+in_transaction+in_transaction+in_transaction/end_transaction,end_transaction,end_transaction,end_transaction,end_transaction",
+        scenario=(
+            "stateless/in_transaction+in_transaction+in_transaction+in_transaction/end_transaction,end_transaction,end_transaction,end_transaction,end_transaction"
+        ),
     ),
     Bug(
         name="conversion-hides-tiered-records",
@@ -181,7 +187,10 @@ BUGS = (
     ),
     Bug(
         name="stale-leader-hides-tiered-records",
-        description="A recovering leader compares only an empty log with the bucket, so a stale one hides tiered records.",
+        description=(
+            "A recovering leader compares only an empty log with the bucket, so a stale one hides "
+            "tiered records."
+        ),
         module="aquifer_broker.tiering.restore.lost_logs",
         old="return continues(log, remote) and",
         new="return (log.log_end_offset > 0 or continues(log, remote)) and",
@@ -240,7 +249,9 @@ BUGS = (
         old="for e in restore.gaps]",
         new="for e in restore.gaps if not request.failures]",
         rule=1,
-        scenario="kafka/kafka_tiered+kafka_tiered+kafka_tiered+kafka_tiered/kafka_lose_segment,kafka_delete_all_records,kafka_restore",
+        scenario=(
+            "kafka/kafka_tiered+kafka_tiered+kafka_tiered+kafka_tiered/kafka_lose_segment,kafka_delete_all_records,kafka_restore"
+        ),
     ),
     Bug(
         name="snapshot-passes-for-intact",
@@ -253,7 +264,10 @@ BUGS = (
     ),
     Bug(
         name="share-state-loses-ranges",
-        description="A share partition loads only its start, so accepted records after a released one are delivered again.",
+        description=(
+            "A share partition loads only its start, so accepted records after a released one are "
+            "delivered again."
+        ),
         module="aquifer_broker.share.partition",
         old="DeliveryWindow(start, state.ranges,",
         new="DeliveryWindow(start, (),",
@@ -280,7 +294,10 @@ BUGS = (
     ),
     Bug(
         name="restore-ignores-consumers",
-        description="A restore replaces a topic under running consumers, which go on at their positions in the other one.",
+        description=(
+            "A restore replaces a topic under running consumers, which go on at their positions "
+            "in the other one."
+        ),
         module="aquifer_admin.recovery.deleted_topic",
         old="(running if result.group.members else idle)",
         new="idle",
@@ -289,7 +306,10 @@ BUGS = (
     ),
     Bug(
         name="final-promotion-is-denied",
-        description='A promotion that cannot be undone fails with "not promoted", because the bucket has yet to record it.',
+        description=(
+            'A promotion that cannot be undone fails with "not promoted", because the bucket has '
+            "yet to record it."
+        ),
         module="aquifer_admin.links.promotion",
         old="if len(last.promoted) == len(self._topics):",
         new="if last.done:",
@@ -343,7 +363,10 @@ BUGS = (
     ),
     Bug(
         name="erased-records-are-restored",
-        description="Emptying the trash spares the deleted records that are still in their log, and a restore brings them back.",
+        description=(
+            "Emptying the trash spares the deleted records that are still in their log, and a "
+            "restore brings them back."
+        ),
         module="aquifer_metadata.adapters.postgres.trash.kept_starts",
         old="min(wanted[key], kept.known_log_start)",
         new="0",
@@ -352,7 +375,10 @@ BUGS = (
     ),
     Bug(
         name="late-declaration-gets-grace",
-        description="A restarted broker forgets that a deletion was untiered, so it can be undone once tiering has begun.",
+        description=(
+            "A restarted broker forgets that a deletion was untiered, so it can be undone once "
+            "tiering has begun."
+        ),
         module="aquifer_broker.cluster.start_declarations",
         old="_UNTIERED in marks",
         new="False",
@@ -496,12 +522,17 @@ BUGS = (
     ),
     Bug(
         name="rebuild-inverts-notices",
-        description="A rebuild gives a transaction the opposite outcome in the shards that had not mirrored their markers.",
+        description=(
+            "A rebuild gives a transaction the opposite outcome in the shards that had not "
+            "mirrored their markers."
+        ),
         module="aquifer_admin.recovery.journal.replay",
         old="*identity, notice.commit",
         new="*identity, not notice.commit",
         rule=1,
-        scenario="stateless+durable/in_wal_files+in_wal_files+in_wal_files/spread,begin_across_shards,crash_between_markers,lose_region",
+        scenario=(
+            "stateless+durable/in_wal_files+in_wal_files+in_wal_files/spread,begin_across_shards,crash_between_markers,lose_region"
+        ),
     ),
     Bug(
         name="promotion-hides-late-records",
@@ -514,7 +545,10 @@ BUGS = (
     ),
     Bug(
         name="link-trusts-leader-epochs",
-        description="A link goes on copying from a source that was restored, and has other records at the copied offsets.",
+        description=(
+            "A link goes on copying from a source that was restored, and has other records at the "
+            "copied offsets."
+        ),
         module="aquifer_manager.adapters.links.partition",
         old="if has_last and not await self._has_last_batch(source, seen, extent, configs):",
         new="if False:",
@@ -523,7 +557,10 @@ BUGS = (
     ),
     Bug(
         name="link-overlooks-absent-source",
-        description="A link compares histories only after an election, and misses a restore that has kept the leader epoch.",
+        description=(
+            "A link compares histories only after an election, and misses a restore that has kept "
+            "the leader epoch."
+        ),
         module="aquifer_manager.adapters.links.partition",
         old='epoch."""\n        self._checked_epoch = None',
         new='epoch."""',
@@ -532,7 +569,10 @@ BUGS = (
     ),
     Bug(
         name="catch-up-trusts-offsets",
-        description="A catch-up succeeds once the copy has enough offsets, although the source has other records at them.",
+        description=(
+            "A catch-up succeeds once the copy has enough offsets, although the source has other "
+            "records at them."
+        ),
         module="aquifer_manager.adapters.links.promotion",
         old="elif not all(one.is_confirmed for one in copy.partitions):",
         new="elif False:",
@@ -546,7 +586,9 @@ BUGS = (
         old="staged.append([kept.data],",
         new="with suppress(OSError): staged.append([kept.data],",
         rule=1,
-        scenario="disks/compacted_on_disks+compacted_on_disks/erase_key,fill_disk_briefly_at_compaction_write_4,hours_pass",
+        scenario=(
+            "disks/compacted_on_disks+compacted_on_disks/erase_key,fill_disk_briefly_at_compaction_write_4,hours_pass"
+        ),
     ),
     Bug(
         name="repeat-keeps-rewinds",
@@ -568,7 +610,10 @@ BUGS = (
     ),
     Bug(
         name="rebuild-omits-stand-ins",
-        description="A rebuild lets the journal name WAL files that it was to make of a segment, and does not write them.",
+        description=(
+            "A rebuild lets the journal name WAL files that it was to make of a segment, and does "
+            "not write them."
+        ),
         module="aquifer_admin.recovery.journal.stand_ins",
         old="if offsets[-1] < offset:",
         new="if offsets[-1] >= offset:",
@@ -586,7 +631,10 @@ BUGS = (
     ),
     Bug(
         name="untiered-topic-keeps-wal-files",
-        description="After a rebuild, erasing a leader-based topic that has no segment leaves its WAL files in the bucket.",
+        description=(
+            "After a rebuild, erasing a leader-based topic that has no segment leaves its WAL "
+            "files in the bucket."
+        ),
         module="aquifer_metadata.adapters.postgres.trash.store",
         old="if row.is_tiered or row.restored_from else 0",
         new="if row.restored_from else 0",

@@ -1,4 +1,6 @@
-"""An exactly-once application: a group's only member, which writes a result for each record in the transaction of its offsets."""
+"""An exactly-once application: a group's only member, which writes a result for each record in the
+transaction of its offsets.
+"""
 
 from contextlib import suppress
 from datetime import timedelta

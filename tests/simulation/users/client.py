@@ -99,7 +99,10 @@ class Client:
         return await self._repeat(key, attempt)
 
     async def read(self, topic, number, offset=0, max_records=math.inf):
-        """Reads a partition to its end, or until it has enough records. An offset that is out of range is reset to the earliest."""
+        """Reads a partition to its end, or until it has enough records.
+
+        An offset that is out of range is reset to the earliest.
+        """
         records, end, high_watermark = [], None, 0
         while end is None or (offset < end and len(records) < max_records):
             try:

@@ -53,7 +53,9 @@ class Operator:
         return any(e["code"] == code and topic_name in _topics_of(e) for e in await self.attend())
 
     async def explains_outage(self, life):
-        """Whether `status` fails for the whole cluster or for a life's topics, so that its users know what they wait for."""
+        """Whether `status` fails for the whole cluster or for a life's topics, so that its users
+        know what they wait for.
+        """
         named = [_topics_of(each) for each in await self.attend()]
         return any(not topics or any(map(life.is_named_in, topics)) for topics in named)
 
@@ -115,7 +117,10 @@ class Operator:
         await self.run(commands)
 
     async def _give_up_logs(self, words):
-        """Gives up the logs that are still missing although every disk is back. The command lists them all, and a finding only five."""
+        """Gives up the logs that are still missing although every disk is back.
+
+        The command lists them all, and a finding only five.
+        """
         outcome = await self._site.aquifer(*words, "--apply", "--json")
         for log in json.loads(outcome.out)["logs"] if outcome.code == 0 else ():
             self.noticed_s[log["topic"], log["partition"]] = world.now_s

@@ -335,7 +335,9 @@ class Workload:
         return deleted
 
     def _delete_records(self):
-        """Leaves whole segments in the trash, a topic that was restored from it, and deleted records of a live segment."""
+        """Leaves whole segments in the trash, a topic that was restored from it, and deleted
+        records of a live segment.
+        """
         self._create_filled({"trimmed": _TIERED, "trimmed-and-restored": _TIERED})
         self._wait_for_tiering("trimmed", "trimmed-and-restored")
         deleted = self._trim("trimmed", self._first_local_offset("trimmed"))

@@ -306,7 +306,9 @@ def test_a_producer_of_old_records_outlasts_the_first_checkpoint():
 
 @pytest.mark.parametrize("commit", [True, False])
 def test_a_notice_ends_no_transaction_whose_own_marker_a_gap_may_hide(spool, commit):
-    """Offset 1 had the marker of the first transaction, and offset 2 a batch of the next, which has the other outcome."""
+    """Offset 1 had the marker of the first transaction, and offset 2 a batch of the next, which has
+    the other outcome.
+    """
     notices = [Notice(1, 7, 0, 0, 0, commit), Notice(3, 7, 0, 0, 0, not commit)]
     entries = [placed(in_transaction(0), 0), *(notice.encode() for notice in notices)]
 

@@ -21,7 +21,10 @@ PREFIX = "sasl.oauthbearer."
 URL = f"{PREFIX}token.endpoint.url"
 KAFKA = "org.apache.kafka.common.security.oauthbearer"
 JAAS = {
-    "sasl.jaas.config": f'{KAFKA}.OAuthBearerLoginModule required clientId="app" clientSecret="{SECRET}" scope="a b" extension_pool="p";'
+    "sasl.jaas.config": (
+        f'{KAFKA}.OAuthBearerLoginModule required clientId="app" clientSecret="{SECRET}" scope="a '
+        'b" extension_pool="p";'
+    )
 }
 CLIENT = {
     f"{PREFIX}client.credentials.client.id": "app",

@@ -1,4 +1,6 @@
-"""A broker's markers for a transaction in several shards, whose mirrors must show its outcome for all logs or for none."""
+"""A broker's markers for a transaction in several shards, whose mirrors must show its outcome for
+all logs or for none.
+"""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,6 @@
-"""Java's hashes and the metadata partitioners, against JDK vectors (SR-30, Kafka's RemoteLogMetadataTopicPartitioner)."""
+"""Java's hashes and the metadata partitioners, against JDK vectors (SR-30, Kafka's
+RemoteLogMetadataTopicPartitioner).
+"""
 
 import pytest
 from aquifer_core.ids import KafkaUuid

@@ -1,4 +1,6 @@
-"""Leader epoch cache and lineage, with the reference's vectors (Kafka's RLMCopyTask, RLMExpirationTask, LeaderEpochFileCache)."""
+"""Leader epoch cache and lineage, with the reference's vectors (Kafka's RLMCopyTask,
+RLMExpirationTask, LeaderEpochFileCache).
+"""
 
 import pytest
 from aquifer_core.leader_epoch import (

@@ -10,7 +10,9 @@ TOKENS = range(7)
 
 @pytest.fixture
 def ledger():
-    """Token n has offset n and is sent at second 100 + n. 2 is aborted, 3 committed, 4 in doubt, and 7 in another partition."""
+    """Token n has offset n and is sent at second 100 + n. 2 is aborted, 3 committed, 4 in doubt,
+    and 7 in another partition.
+    """
     made = Ledger()
     outcomes = {2: False, 3: True, 4: None}
     for token in range(8):

@@ -13,14 +13,20 @@ from aquifer_admin.terminal.help import PlainGroup
 
 _PANELS: Final = {
     "Every day": {
-        "status": "Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error.",
+        "status": (
+            "Check every service and broker, and that every offset is accounted for; exit code 1 "
+            "if a finding is an error."
+        ),
         "topics": "List, describe, create, change and delete topics.",
         "produce": "Write one record for each line of a file or standard input. Text is stored as UTF-8.",
         "consume": "Print a topic's records, one per line, up to the log end. With --json, each line is an object.",
         "groups": "List and describe groups, and reset or copy their offsets.",
         "why": "Explain why segments are still local, when they roll or expire, and whether they can be read.",
         "console": "Serve a read-only web console until interrupted. With TLS it needs a viewer's --token-file.",
-        "cost": "Estimate what each topic costs a month, and what it would cost as another kind. The exit code is 1 if a broker is not counted.",
+        "cost": (
+            "Estimate what each topic costs a month, and what it would cost as another kind. The "
+            "exit code is 1 if a broker is not counted."
+        ),
     },
     "Brokers and access": {
         "brokers": "List brokers with their load, retire them, and give up their lost logs.",
@@ -41,7 +47,10 @@ _PANELS: Final = {
         "partitions": "Tiering of partitions: offsets, lag, tasks.",
         "segments": "List, describe, verify and warm remote segments.",
         "wal": "Show the WAL files of diskless topics, their ages and what pins them.",
-        "scrub": "Audit a topic's offsets, and find missing, extra and corrupt segments, and damage to WAL files and the journal's mirror.",
+        "scrub": (
+            "Audit a topic's offsets, and find missing, extra and corrupt segments, and damage to "
+            "WAL files and the journal's mirror."
+        ),
         "metadata": "Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
         "access": "Confirm restored ACLs and SCRAM users.",
         "transactions": "End the hanging transactions that `aquifer status` reports.",
@@ -49,7 +58,9 @@ _PANELS: Final = {
     },
 }
 COMMANDS: Final = {name: text for panel in _PANELS.values() for name, text in panel.items()}
-"""The first paragraph of each one's help. Its module in `commands` has an `app`, which has a help text only if it is a group."""
+"""The first paragraph of each one's help. Its module in `commands` has an `app`, which has a help
+text only if it is a group.
+"""
 _ELSEWHERE: Final = {
     "console": "serve_console",
     **{name: f"commands.security.{name}" for name in ("access", "acls", "secure", "users")},

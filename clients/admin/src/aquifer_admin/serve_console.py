@@ -82,7 +82,10 @@ async def console(
         typer.Option(
             envvar="AQUIFER_ADMIN_TELEMETRY__OTLP_ENDPOINT",
             metavar="URL",
-            help="Export the findings and a sign of life to this OTLP/gRPC collector. Default: the OTEL_* variables decide.",
+            help=(
+                "Export the findings and a sign of life to this OTLP/gRPC collector. Default: the "
+                "OTEL_* variables decide."
+            ),
         ),
     ] = None,
 ) -> Report:

@@ -76,9 +76,12 @@ def security_arguments(properties: Mapping[str, str]) -> dict[str, Any]:
 
 
 def librdkafka_security(properties: Mapping[str, str]) -> dict[str, Any]:
-    """Properties for any librdkafka client. Those that `security_arguments` does not support are passed on for librdkafka to check.
+    """Properties for any librdkafka client.
 
-    With OAuth, `oauth_cb` is the source of tokens, unless `sasl.oauthbearer.method` selects librdkafka's own.
+    Those that `security_arguments` does not support are passed on for librdkafka to check.
+
+    With OAuth, `oauth_cb` is the source of tokens, unless `sasl.oauthbearer.method` selects
+    librdkafka's own.
 
     Raises:
         InvalidConfigurationError: a property is invalid. The message has no secret.
@@ -126,7 +129,10 @@ def _protocol_and_rest(properties: Mapping[str, str]) -> tuple[str, dict[str, st
             if value and not _OAUTH_HANDLER.fullmatch(value):
                 raise invalid(
                     key,
-                    "names Java code, which this client cannot run; use a PLAIN, SCRAM or OAUTHBEARER login or a key store without it",
+                    (
+                        "names Java code, which this client cannot run; use a PLAIN, SCRAM or "
+                        "OAUTHBEARER login or a key store without it"
+                    ),
                 )
         elif not _JAVA_TUNING.fullmatch(key):
             check_spelling(key)

@@ -34,7 +34,10 @@ class SegmentChanges:
         )
 
     async def record(self, change: pb.SegmentChange) -> bool:
-        """Returns False only for deletions that must be recorded one by one. Raises the errors of the change's own RPC."""
+        """Returns False only for deletions that must be recorded one by one.
+
+        Raises the errors of the change's own RPC.
+        """
         # The history names the trace of the request, so a traced change needs its own.
         if not sampled_trace_id() and change.ByteSize() <= _MAX_SHARED_BYTES:
             is_recorded = await self._batcher.answer(change)

@@ -70,7 +70,10 @@ async def copy_messages(
 async def read_if_small(
     data: LogSegmentData, messages: AsyncIterator[CopyMessage], deadline_s: float
 ) -> list[CopyMessage]:
-    """Reads the messages of a copy that would fit into one. It stops early if the log is longer than it has declared."""
+    """Reads the messages of a copy that would fit into one.
+
+    It stops early if the log is longer than it has declared.
+    """
     read: list[CopyMessage] = []
     room = _WHOLE_BYTES
     if data.log_segment.size_bytes + sum(len(part) for _, part in small_parts(data)) <= room:

@@ -103,7 +103,8 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
                     yield message
 
             read = await read_if_small(data, messages, deadline_s)
-            # A log that is longer than declared was read only in part, and the stream gets the service's error for that.
+            # A log that is longer than declared was read only in part, and the stream gets the
+            # service's error for that.
             is_complete = bool(read) and not isinstance(read[-1], WireChunk)
             first = [whole_copy(read)] if is_complete else read
             return storage_convert.copy_result_from_pb(await upload(after(first)))

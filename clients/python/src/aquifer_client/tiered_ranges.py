@@ -14,7 +14,10 @@ from aquifer_rpc.convert.read_replica import source_range_from_pb
 
 
 class TieredRanges:
-    """The bounds of logs that have only segments. Methods raise `AquiferError` if the metadata service does not respond."""
+    """The bounds of logs that have only segments.
+
+    Methods raise `AquiferError` if the metadata service does not respond.
+    """
 
     def __init__(self, metadata: Channel) -> None:
         self._stub = ReplicaSourceServiceStub(metadata)
@@ -36,7 +39,9 @@ class TieredRanges:
         return found
 
     async def changed(self) -> list[tuple[KafkaUuid, int]] | None:
-        """Names the partitions whose range may have changed since the last call, by topic id and number. None stands for all."""
+        """Names the partitions whose range may have changed since the last call, by topic id and
+        number. None stands for all.
+        """
         request = pb.ListSourceChangesRequest(cursor=self._cursor)
         response = await call_unary(self._stub.ListSourceChanges, request)
         self._cursor = response.cursor

@@ -22,7 +22,9 @@ _VARIABLES: Final = {
 
 
 class Store(StrEnum):
-    """SeaweedFS from its wheel, `minio` or a cloud's emulator from PATH, or the store that `AQUIFER_STORAGE_*` names."""
+    """SeaweedFS from its wheel, `minio` or a cloud's emulator from PATH, or the store that
+    `AQUIFER_STORAGE_*` names.
+    """
 
     EMBEDDED = "embedded"
     MINIO = "minio"

@@ -163,7 +163,8 @@ def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any])
 def _request(data_dir: Path, **request: Any) -> Message:
     if _running(data_dir) is None:
         raise PreconditionError(
-            f"nothing is running on {data_dir}; run `{command_on(data_dir, 'up')}` first, or name the folder with --data"
+            f"nothing is running on {data_dir}; run `{command_on(data_dir, 'up')}` first, or name "
+            "the folder with --data"
         )
     return send_request(data_dir, request)
 

@@ -157,7 +157,10 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
         "--coordinators",
         type=_count,
         metavar="N",
-        help="batch coordinators: 0 for no coordinated topics, 2 for a standby, more for a shard each (default: the folder's, or 1)",
+        help=(
+            "batch coordinators: 0 for no coordinated topics, 2 for a standby, more for a shard "
+            "each (default: the folder's, or 1)"
+        ),
     )
     parser.add_argument(
         "--stateless",
@@ -186,7 +189,10 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--otlp",
         metavar="URL",
-        help="send traces and metrics to this OTLP endpoint (http://host:port), not to the console; '' for none (default: the folder's)",
+        help=(
+            "send traces and metrics to this OTLP endpoint (http://host:port), not to the "
+            "console; '' for none (default: the folder's)"
+        ),
     )
     parser.add_argument(
         "--console",
@@ -202,7 +208,10 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--store",
         choices=[store.value for store in Store],
-        help="minio and the emulators must be on PATH; existing is set by AQUIFER_STORAGE_* (default: the folder's, or embedded)",
+        help=(
+            "minio and the emulators must be on PATH; existing is set by AQUIFER_STORAGE_* "
+            "(default: the folder's, or embedded)"
+        ),
     )
     parser.add_argument(
         "--database",

@@ -81,7 +81,10 @@ def send_request(data_dir: Path, request: Message) -> Message:
 
 
 def _bound(data_dir: Path) -> socket.socket:
-    """Binds the socket and restricts it to its owner. Nobody can connect in between, because it is not listening yet."""
+    """Binds the socket and restricts it to its owner.
+
+    Nobody can connect in between, because it is not listening yet.
+    """
     (data_dir / _SOCKET).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
     with chdir(data_dir):

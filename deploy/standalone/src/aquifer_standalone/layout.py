@@ -38,7 +38,10 @@ class Options:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
-    """The recorded options of a folder; see `StackSettings` and `Options` for their meaning. The defaults are a new folder's."""
+    """The recorded options of a folder; see `StackSettings` and `Options` for their meaning.
+
+    The defaults are a new folder's.
+    """
 
     port_offset: int = 0
     brokers: int = 3
@@ -82,7 +85,10 @@ def select_layout(data_dir: Path, options: Options) -> Layout:
 
 
 def _with_running(layout: Layout, count: int, data_dir: Path) -> Layout:
-    """Returns the layout with `count` running brokers. Those above it may hold replicas, so they are kept as stopped brokers."""
+    """Returns the layout with `count` running brokers.
+
+    Those above it may hold replicas, so they are kept as stopped brokers.
+    """
     running = [n for n in range(1, layout.brokers + 1) if n not in layout.stopped_brokers]
     if count == len(running):
         return layout

@@ -26,7 +26,8 @@ class ReplicaSettings:
     Attributes:
         source: a cluster id, which is needed if both broker nodes and Apache Kafka use the stack.
         topics: a regular expression for the topics that it serves.
-        name: the name of its database, and the prefix of its processes `NAME-metadata`, `NAME-1` ... and `NAME-console`.
+        name: the name of its database, and the prefix of its processes `NAME-metadata`, `NAME-1`
+            ... and `NAME-console`.
         broker: further properties of its brokers.
     """
 

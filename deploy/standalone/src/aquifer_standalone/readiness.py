@@ -82,7 +82,9 @@ async def kafka_serving(host: str, port: int, *, tls: ssl.SSLContext | None = No
 async def grpc_serving(
     address: str, service: str = "", *, tls: TlsClientSettings | None = None
 ) -> bool:
-    """Return whether the gRPC server at `address` (`host:port`) reports SERVING for `service` ("" is the whole server)."""
+    """Return whether the gRPC server at `address` (`host:port`) reports SERVING for `service` (""
+    is the whole server).
+    """
     if tls is None:
         channel = grpc.aio.insecure_channel(address)
     else:

@@ -74,7 +74,10 @@ async def run_until_signal(data_dir: Path, backends: Backends, options: Options)
 async def _running(
     stack: Stack, layout: Layout, replica: ReadReplica | None
 ) -> AsyncIterator[None]:
-    """Runs the stack and the read replica. The trace collector outlasts them, so that the last spans have a receiver."""
+    """Runs the stack and the read replica.
+
+    The trace collector outlasts them, so that the last spans have a receiver.
+    """
     async with AsyncExitStack() as running:
         if stack.settings.console_shows_traces:
             port = stable_port("collector", stack.settings.port_offset)
@@ -91,7 +94,9 @@ async def _running(
 
 
 class BrokerRequests:
-    """Adds, stops and starts the brokers of a running stack, adds coordinators, and keeps its folder's files up to date."""
+    """Adds, stops and starts the brokers of a running stack, adds coordinators, and keeps its
+    folder's files up to date.
+    """
 
     def __init__(self, stack: Stack, layout: Layout, replica: ReadReplica | None = None) -> None:
         self._stack = stack

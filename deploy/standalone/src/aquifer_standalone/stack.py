@@ -80,12 +80,15 @@ class StackSettings:
 
     Attributes:
         data_dir: directory for all data and logs.
-        brokers: number of broker nodes; their ids count from 1, unless they are stateless. With none the manager and the
-            coordinators, which serve them, are left out.
+        brokers: number of broker nodes; their ids count from 1, unless they are stateless. With
+            none the manager and the coordinators, which serve them, are left out.
         stopped_brokers: those among them that are not started; see `Stack.start_broker`.
-        coordinators: number of batch coordinators: 0 for no coordinated topics, 2 for a standby, 3 or more for a shard each.
-        kafka: an Apache Kafka cluster that uses the storage and the metadata service through the plugin.
-        backends: the object store and the database. Existing ones are not started: the environment, `storage` or `metadata` names them.
+        coordinators: number of batch coordinators: 0 for no coordinated topics, 2 for a standby, 3
+            or more for a shard each.
+        kafka: an Apache Kafka cluster that uses the storage and the metadata service through the
+            plugin.
+        backends: the object store and the database. Existing ones are not started: the environment,
+            `storage` or `metadata` names them.
         secure: TLS, authentication and authorization on the services and broker nodes.
         metadata_topic: the broker nodes keep segment metadata in a topic instead of PostgreSQL.
         stable_ports: the ports of the README instead of free ones.
@@ -93,7 +96,8 @@ class StackSettings:
         console: also runs `aquifer console`.
         otlp_endpoint: where traces and metrics go, as http://host:port; None: nowhere.
         console_shows_traces: that endpoint is a `TraceCollector`, which the console can query.
-        fsync, store_fsync: False trades safety against power loss for speed, in PostgreSQL and in SeaweedFS.
+        fsync, store_fsync: False trades safety against power loss for speed, in PostgreSQL and in
+            SeaweedFS.
         storage, metadata, manager, coordinator: further environment variables of a service.
         broker: further properties of every broker, such as `STATELESS`.
         broker_overrides: further properties of single brokers, by number.
@@ -133,7 +137,8 @@ class StackSettings:
 class Stack:
     """Owns every process of the suite; an async context manager that returns when all are ready.
 
-    `supervisor` names them postgres, s3 or emulator, metadata, storage, manager, coordinator, coordinator-2 ..., broker-1 ... and console.
+    `supervisor` names them postgres, s3 or emulator, metadata, storage, manager, coordinator,
+    coordinator-2 ..., broker-1 ... and console.
     """
 
     def __init__(self, settings: StackSettings) -> None:
@@ -185,7 +190,9 @@ class Stack:
         return bool(self._ports[name])
 
     def address(self, name: str, number: int = 0) -> str:
-        """`host:port` of a part: storage, metadata, manager, console, s3, emulator, postgres, or with its number from 0 coordinator, broker, broker-internal or broker-log."""
+        """`host:port` of a part: storage, metadata, manager, console, s3, emulator, postgres, or
+        with its number from 0 coordinator, broker, broker-internal or broker-log.
+        """
         return f"{LOOPBACK}:{self._ports[name][number].number}"
 
     @property
@@ -265,7 +272,10 @@ class Stack:
             )
 
     async def remove_broker(self, broker_id: int, *, kill: bool = False) -> None:
-        """Stops `broker-N` for good, with SIGKILL if `kill`, and deletes its `log_dir`. No replica is moved away first."""
+        """Stops `broker-N` for good, with SIGKILL if `kill`, and deletes its `log_dir`.
+
+        No replica is moved away first.
+        """
         await self._discard(self._broker(broker_id), broker_id, kill=kill)
         await self.stop_broker(broker_id)
 
@@ -291,7 +301,10 @@ class Stack:
         self._write_client_files()
 
     async def replace_brokers(self, *broker_ids: int, kill: bool = False) -> None:
-        """Stops these brokers, with SIGKILL if `kill`, and deletes each `log_dir`. Then empty ones start at their addresses."""
+        """Stops these brokers, with SIGKILL if `kill`, and deletes each `log_dir`.
+
+        Then empty ones start at their addresses.
+        """
         children = {broker_id: self._broker(broker_id) for broker_id in broker_ids}
         await asyncio.gather(
             *(self._discard(c, number, kill=kill) for number, c in children.items())
@@ -320,7 +333,9 @@ class Stack:
         return {str(info.object_name): info.size or 0 for info in listing}
 
     def wal_keys(self, *, coordinated: bool | None = None) -> list[str]:
-        """The keys under the bucket's WAL prefix: all, or only those of coordinated or of leader-based topics. Blocks."""
+        """The keys under the bucket's WAL prefix: all, or only those of coordinated or of
+        leader-based topics. Blocks.
+        """
         keys, namespace_end = self.object_sizes("wal/"), f"{wal_namespace('')}/"
         return [key for key in keys if coordinated in (None, namespace_end in key)]
 
@@ -453,7 +468,10 @@ class Stack:
         )
 
     def console_spec(self, port: LoopbackPort) -> ProcessSpec:
-        """Describes the console's process. It sets every variable that names a cluster, because the shell's may name another."""
+        """Describes the console's process.
+
+        It sets every variable that names a cluster, because the shell's may name another.
+        """
         no_manager = f"{LOOPBACK}:{stable_port('manager', self.settings.port_offset)}"
         values = dict.fromkeys(_CREDENTIAL_VARIABLES, "") | {
             "METADATA": self.address("metadata"),

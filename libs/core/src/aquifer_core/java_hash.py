@@ -82,7 +82,8 @@ def metadata_partition(topic: str, partition: int, partition_count: int) -> int:
 
 
 def kafka_metadata_partition(topic_id: KafkaUuid, partition: int, partition_count: int) -> int:
-    """Return the partition of `__remote_log_metadata` that a shipped broker uses (Kafka's RemoteLogMetadataTopicPartitioner).
+    """Return the partition of `__remote_log_metadata` that a shipped broker uses (Kafka's
+    RemoteLogMetadataTopicPartitioner).
 
     Source: `RemoteLogMetadataTopicPartitioner`; the topic's name is not part of it.
     """

@@ -21,8 +21,8 @@ __all__ = ["PartitionChange", "RemoteLogMetadataManager", "SegmentEvent"]
 class PartitionChange:
     """A change of a partition's remote metadata; versions of one partition rise without reuse.
 
-    Exactly one of `segment` (its state after the change) and `delete_state` is set, or neither for a mere move of the earliest
-    log offset.
+    Exactly one of `segment` (its state after the change) and `delete_state` is set, or neither for
+    a mere move of the earliest log offset.
     """
 
     version: int
@@ -63,7 +63,9 @@ class RemoteLogMetadataManager(ABC):
     """
 
     uses_metadata_topic: ClassVar[bool] = False
-    """Whether the implementation keeps the metadata in the cluster's metadata topic. A broker and its manager must agree."""
+    """Whether the implementation keeps the metadata in the cluster's metadata topic. A broker and
+    its manager must agree.
+    """
 
     @abstractmethod
     async def configure(self, configs: Mapping[str, str]) -> None:
@@ -138,7 +140,9 @@ class RemoteLogMetadataManager(ABC):
     def list_remote_log_segments(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int | None = None
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """All segments not yet in DELETE_SEGMENT_FINISHED, by start offset; with `leader_epoch` only those of that epoch."""
+        """All segments not yet in DELETE_SEGMENT_FINISHED, by start offset; with `leader_epoch`
+        only those of that epoch.
+        """
 
     @abstractmethod
     async def remote_log_size(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
@@ -148,7 +152,9 @@ class RemoteLogMetadataManager(ABC):
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        """First finished segment of the epoch at or after `offset` in an unbroken chain that may have a transaction index."""
+        """First finished segment of the epoch at or after `offset` in an unbroken chain that may
+        have a transaction index.
+        """
 
     @abstractmethod
     async def find_segment_for_timestamp(

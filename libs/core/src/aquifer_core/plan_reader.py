@@ -36,7 +36,8 @@ class PlanReader:
                 yield piece
 
     async def offset_after_gap(self, plan: FetchPlan) -> int | None:
-        """Returns the offset at which to continue after `records` yielded nothing because the segment has no batch left.
+        """Returns the offset at which to continue after `records` yielded nothing because the
+        segment has no batch left.
 
         Returns None if there is a batch, but it is larger than the plan's `max_bytes`.
         """

@@ -129,7 +129,8 @@ class RemoteStorageManager(ABC):
         """A whole index.
 
         Raises:
-            RemoteResourceNotFoundError: no such segment, or it has no such index (reason INDEX_NOT_FOUND); never empty bytes.
+            RemoteResourceNotFoundError: no such segment, or it has no such index (reason
+                INDEX_NOT_FOUND); never empty bytes.
         """
 
     @abstractmethod

@@ -41,14 +41,16 @@ class SegmentRewrite:
     """The description of a segment that was merged or compacted from other remote segments.
 
     Attributes:
-        generation: allotted by metadata, and higher than that of every segment that it replaces. A broker's copy has 0.
+        generation: allotted by metadata, and higher than that of every segment that it replaces. A
+            broker's copy has 0.
         merges: the most times that any of its bytes was merged.
         oldest_timestamp_ms: the lowest `age_mark_ms` of the brokers' copies that went into it.
         deleted_below: batches below this log start offset were left out.
-        compacted_below: no earlier record has the key of a record below this offset; 0 if it was never compacted.
+        compacted_below: no earlier record has the key of a record below this offset; 0 if it was
+            never compacted.
         next_horizon_ms: when its first tombstone or marker may be removed; -1 if none waits.
-        erased_after: the partition's generation before the last round that removed a tombstone or marker from it; 0 if none did.
-            Only its manifest has this.
+        erased_after: the partition's generation before the last round that removed a tombstone or
+            marker from it; 0 if none did. Only its manifest has this.
     """
 
     generation: int = 0

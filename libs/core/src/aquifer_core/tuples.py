@@ -6,5 +6,8 @@ from typing import Any
 
 
 def from_fields[T: tuple[Any, ...]](kind: type[T]) -> Callable[[Iterable[Any]], T]:
-    """Returns a constructor that takes all fields in order. It checks nothing, and takes a third of the time of `kind(...)`."""
+    """Returns a constructor that takes all fields in order.
+
+    It checks nothing, and takes a third of the time of `kind(...)`.
+    """
     return partial(tuple.__new__, kind)

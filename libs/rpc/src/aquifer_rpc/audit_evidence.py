@@ -21,7 +21,9 @@ from aquifer_rpc.convert.health import gap_from_pb
 def evidence_from_pb(
     stored: StoredOffsets, led: LedOffsets | None, gaps: Sequence[Gap]
 ) -> OffsetEvidence:
-    """Combines what the database and the leader say of a partition's offsets. Without `led`, only the database's own are checked.
+    """Combines what the database and the leader say of a partition's offsets.
+
+    Without `led`, only the database's own are checked.
 
     Fetch `led` first, so that whatever the leader calls tiered is in `stored`.
     """
@@ -75,6 +77,9 @@ def default_findings(
             default.key,
             f"{cause}, so topics that rely on it delete nothing"
             + (f", such as {names[0]}" if names else ""),
-            f"state the same {TOPIC_DEFINITIONS[default.key].synonyms[0]} in every broker's settings, or set {default.key} on those topics",
+            (
+                f"state the same {TOPIC_DEFINITIONS[default.key].synonyms[0]} in every broker's "
+                f"settings, or set {default.key} on those topics"
+            ),
         )
         yield finding if names else replace(finding, severity=Severity.WARNING)

@@ -189,9 +189,11 @@ class Channel(grpc.aio.Channel):
         return [probed.zone or "" for probed in found if probed.health is Health.WORKING]
 
     def call_blocking(self, method: str, request: bytes, deadline_s: float) -> bytes:
-        """Makes a unary call from another thread, on a connection of its own, while the event loop may be blocked.
+        """Makes a unary call from another thread, on a connection of its own, while the event loop
+        may be blocked.
 
-        Each replica gets one attempt with this deadline, the healthiest first. The response's database position is not recorded.
+        Each replica gets one attempt with this deadline, the healthiest first. The response's
+        database position is not recorded.
 
         Raises:
             UnavailableError: Every attempt has failed.

@@ -27,7 +27,10 @@ def watch_request(
 async def decoded_update(
     change: pb.WatchClusterMetadataResponse, on_step: Callable[[], None] | None = None
 ) -> ClusterUpdate:
-    """Converts a whole change with pauses, because 100,000 partitions take a second. `on_step` is called as it proceeds."""
+    """Converts a whole change with pauses, because 100,000 partitions take a second.
+
+    `on_step` is called as it proceeds.
+    """
 
     def convert(topic: pb.Topic) -> TopicInfo:
         if on_step is not None:

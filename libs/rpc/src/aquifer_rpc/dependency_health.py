@@ -1,6 +1,7 @@
 """How a server's health service says which of its dependencies is unusable.
 
-Each probe has an entry `dependency:NAME` beside those of the gRPC services. Anyone may ask, so it carries no error text.
+Each probe has an entry `dependency:NAME` beside those of the gRPC services. Anyone may ask, so it
+carries no error text.
 """
 
 from enum import StrEnum
@@ -12,7 +13,9 @@ ENTRY_PREFIX: Final = "dependency:"
 ZONE_TRAILER: Final = "aquifer-zone-bin"
 """Follows a health check's response with the server's zone in UTF-8, if it has one."""
 TROUBLE_TRAILER: Final = "aquifer-trouble"
-"""Follows it with the names of the unusable dependencies, if there are any. A server that only drains has none, and finishes its calls."""
+"""Follows it with the names of the unusable dependencies, if there are any. A server that only
+drains has none, and finishes its calls.
+"""
 
 OBJECT_STORE: Final = "object store"
 STORE_WRITES: Final = "object store writes"

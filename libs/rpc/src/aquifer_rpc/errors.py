@@ -135,8 +135,8 @@ def code_of(error: BaseException) -> StatusCode:
 def to_status(error: BaseException, request_id: str = "") -> status_pb2.Status:
     """Encodes an error.
 
-    An exception that is not an `AquiferError` becomes INTERNAL with nothing but the request id: its text may hold secrets and
-    belongs in the log of the process that raised it.
+    An exception that is not an `AquiferError` becomes INTERNAL with nothing but the request id: its
+    text may hold secrets and belongs in the log of the process that raised it.
 
     Long texts and metadata values are truncated so that the status fits in the trailers.
     """
@@ -202,7 +202,10 @@ def from_rpc_error(error: grpc.aio.AioRpcError) -> AquiferError:
 
 
 def is_unimplemented(error: AquiferError) -> bool:
-    """Whether the peer does not serve the method. Callers use it to explain the failure, and never to go on without an answer."""
+    """Whether the peer does not serve the method.
+
+    Callers use it to explain the failure, and never to go on without an answer.
+    """
     cause = error.__cause__
     return isinstance(cause, grpc.aio.AioRpcError) and cause.code() is StatusCode.UNIMPLEMENTED
 

@@ -32,12 +32,13 @@ async def refresh_identity(source: Channel) -> None:
 class IdentityGuard:
     """A `CallGuard` that compares the identity in a request with the service's own.
 
-    It admits callers without an identity, such as the plugin and users' programs. It also admits all until it has learned its own,
-    because reads must outlast an outage of the metadata service.
+    It admits callers without an identity, such as the plugin and users' programs. It also admits
+    all until it has learned its own, because reads must outlast an outage of the metadata service.
 
     Args:
         service: The service's name, for errors.
-        refresh: Updates the identity, which a rebuild may have changed. It runs before the first call with each identity.
+        refresh: Updates the identity, which a rebuild may have changed. It runs before the first
+            call with each identity.
         is_neighbour: Whether another cluster, given by its digest, may use the service too.
     """
 

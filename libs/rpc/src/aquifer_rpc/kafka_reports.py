@@ -19,13 +19,20 @@ _WATCH_FAILING_MS: Final = 10_000
 COPY_QUOTA: Final = "remote.log.manager.copy.max.bytes.per.second"
 COPIERS: Final = "remote.log.manager.copier.thread.pool.size"
 _LIMIT_EFFECTS: Final = {
-    "remote.log.reader.max.pending.tasks": "has filled its queue of remote reads, and answers further ones with an unknown error",
-    "remote.fetch.max.wait.ms": "has given up fetches whose remote reads were late, because its reader threads or the store are too slow",
+    "remote.log.reader.max.pending.tasks": (
+        "has filled its queue of remote reads, and answers further ones with an unknown error"
+    ),
+    "remote.fetch.max.wait.ms": (
+        "has given up fetches whose remote reads were late, because its reader threads or the "
+        "store are too slow"
+    ),
     "remote.log.index.file.cache.total.size.bytes": "downloads the same indexes again and again",
     "remote.log.manager.fetch.max.bytes.per.second": "has held back remote reads by its quota",
     COPY_QUOTA: "has held back copies by its quota",
     COPIERS: "has had all its threads for copies busy for half a minute",
-    "rsm.config.aquifer.fetch.keep.bytes": "reads more cold partitions than it can keep streams for, and transfers some bytes twice",
+    "rsm.config.aquifer.fetch.keep.bytes": (
+        "reads more cold partitions than it can keep streams for, and transfers some bytes twice"
+    ),
 }
 
 
@@ -59,7 +66,10 @@ def replicas_of(broker: ReportedBroker) -> Iterator[Replica]:
 
 
 def leaders_of(brokers: Sequence[ReportedBroker]) -> dict[tuple[str, int], Replica]:
-    """Returns the leaders in one cluster's reports, by topic id and partition. While leadership moves, the newer epoch counts."""
+    """Returns the leaders in one cluster's reports, by topic id and partition.
+
+    While leadership moves, the newer epoch counts.
+    """
     led = (
         replica
         for broker in filter(is_reporting, brokers)
@@ -119,7 +129,10 @@ def gap_finding(topic: str, partition: int, offsets: str) -> Finding:
 def refusal_findings(refusal: str) -> Iterator[Finding]:
     """Yields the finding for the `watch_refusal` of a metadata process, if it has one."""
     if refusal:
-        cause = f"the metadata service refuses watches, so some partitions are neither copied nor read from the bucket. {refusal}"
+        cause = (
+            "the metadata service refuses watches, so some partitions are neither copied nor read "
+            f"from the bucket. {refusal}"
+        )
         yield FindingCode.WATCH_FAILING.found("metadata", cause, "")
 
 
@@ -137,15 +150,18 @@ def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
         if owner := broker.other_owners.get(topic.topic_id):
             yield FindingCode.CLUSTER_MISMATCH.found(
                 topic.name,
-                f"topic {topic.name} of Apache Kafka cluster {report.cluster_id} has the id of a topic of cluster {owner},"
-                " so nothing of it is copied or deleted",
+                f"topic {topic.name} of Apache Kafka cluster {report.cluster_id} has the id of a "
+                f"topic of cluster {owner}, so nothing of it is copied or deleted",
                 "give a copy of a cluster its own database and bucket. If it replaces the other cluster, run"
                 f" `aquifer kafka forget {shell_arguments(owner)}`",
             )
     if report.watch_failing_ms > _WATCH_FAILING_MS:
         yield FindingCode.WATCH_FAILING.found(
             name,
-            f"{name} has not been able to watch its segment metadata for {as_duration(report.watch_failing_ms)}: {report.watch_error}",
+            (
+                f"{name} has not been able to watch its segment metadata for "
+                f"{as_duration(report.watch_failing_ms)}: {report.watch_error}"
+            ),
             "it keeps trying. Until then its copies fail, and it cannot read segments that it does not know yet",
         )
     for key in report.reached_limits:
@@ -175,6 +191,9 @@ def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
     if report.deletion_error:
         yield FindingCode.TIERING_FAILING.found(
             name,
-            f"{name} has yet to delete the segments of {report.pending_deletions} of its former partitions: {report.deletion_error}",
+            (
+                f"{name} has yet to delete the segments of {report.pending_deletions} of its "
+                f"former partitions: {report.deletion_error}"
+            ),
             "it is retried, also after a restart",
         )

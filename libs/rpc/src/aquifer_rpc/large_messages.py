@@ -90,7 +90,9 @@ def decode_piece(wire: bytes) -> WirePiece:
 def encode_chunk_or[Response: Message](
     encode: Callable[[Response], bytes], field: int
 ) -> Callable[[Response | WireChunk], bytes]:
-    """Encoder for a nested message with `part = 1`, `position = 2`, `data = 3` and `crc32c = 4`; other messages use the fallback."""
+    """Encoder for a nested message with `part = 1`, `position = 2`, `data = 3` and `crc32c = 4`;
+    other messages use the fallback.
+    """
 
     def encoded(message: Response | WireChunk) -> bytes:
         if not isinstance(message, WireChunk):

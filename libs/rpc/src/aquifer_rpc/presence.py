@@ -1,4 +1,6 @@
-"""Tells the metadata service that a process runs, how busy it is, whom it cannot reach, and that it stops on purpose."""
+"""Tells the metadata service that a process runs, how busy it is, whom it cannot reach, and that it
+stops on purpose.
+"""
 
 import asyncio
 import secrets
@@ -47,10 +49,13 @@ async def present(
     on_too_old: Callable[[AquiferError], None] | None = None,
     waits: Callable[[], Load] = Load,
 ) -> AsyncIterator[None]:
-    """Reports a process while the context is open. Leaving it without an exception reports an orderly stop, which waits up to 2 s.
+    """Reports a process while the context is open.
 
-    `on_too_old` gets the refusal if the cluster level is above this release's. A broker needs none, because its claim and its
-    registration are refused too. `waits` returns the process's load, apart from `busy`.
+    Leaving it without an exception reports an orderly stop, which waits up to 2 s.
+
+    `on_too_old` gets the refusal if the cluster level is above this release's. A broker needs none,
+    because its claim and its registration are refused too. `waits` returns the process's load,
+    apart from `busy`.
     """
     process_id, addresses = secrets.randbits(63), await own_addresses(address)
     name = name or f"{service} at {addresses[0]}"

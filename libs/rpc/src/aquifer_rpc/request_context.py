@@ -78,7 +78,10 @@ def despite_outdated_database() -> AbstractContextManager[None]:
 
 @contextmanager
 def untraced() -> Iterator[None]:
-    """Keeps the calls in the block from being sampled, here or at their servers. For a client that polls and exports no traces itself."""
+    """Keeps the calls in the block from being sampled, here or at their servers.
+
+    For a client that polls and exports no traces itself.
+    """
     ids = int.from_bytes(os.urandom(16)) | 1, 1
     unsampled = trace.NonRecordingSpan(trace.SpanContext(*ids, is_remote=False))
     with trace.use_span(unsampled):

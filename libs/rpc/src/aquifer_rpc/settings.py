@@ -73,7 +73,9 @@ class AuthSettings(Group):
     identities_file: Path
     """Lines of `NAME ROLE CREDENTIAL`. Enables authorization and the audit log; requires TLS."""
     enforce: bool = True
-    """False audits calls that would be refused, but serves them. Beyond loopback, that needs `AQUIFER_PRIVATE_NETWORK=true`."""
+    """False audits calls that would be refused, but serves them. Beyond loopback, that needs
+    `AQUIFER_PRIVATE_NETWORK=true`.
+    """
     reload_interval_s: PositiveFloat = 5.0
     """Interval between reads of the identities file."""
 
@@ -102,13 +104,19 @@ class GrpcServerSettings(Group):
     keepalive_time_s: PositiveFloat = 3.0
     """Idle time before a keepalive ping."""
     keepalive_timeout_s: PositiveFloat = 6.0
-    """The connection is closed if the peer's host acknowledges nothing for this long, or a ping has no answer for five times as long."""
+    """The connection is closed if the peer's host acknowledges nothing for this long, or a ping has
+    no answer for five times as long.
+    """
     min_ping_interval_s: PositiveFloat = 5.0
     """Clients that ping more often are disconnected."""
     max_connection_s: PositiveFloat | None = None
-    """Maximum connection age (±10 %), after which clients reconnect and present their certificates again; unset: no limit."""
+    """Maximum connection age (±10 %), after which clients reconnect and present their certificates
+    again; unset: no limit.
+    """
     max_connections: PositiveInt = 10_000
-    """Maximum connections per address and process, and at most half of the limit of open files; the excess is closed."""
+    """Maximum connections per address and process, and at most half of the limit of open files; the
+    excess is closed.
+    """
     max_concurrent_rpcs: PositiveInt | None = None
     """Maximum concurrent RPCs; the excess fails with RESOURCE_EXHAUSTED. Unset: no limit."""
     replica_max_rpcs: PositiveInt = 32
@@ -145,7 +153,9 @@ class GrpcClientSettings(Group):
     keepalive_time_s: PositiveFloat = 20.0
     """Idle time before a keepalive ping; at least the server's `min_ping_interval_s`."""
     keepalive_timeout_s: PositiveFloat = 10.0
-    """The connection is closed if the peer's host acknowledges nothing for this long, or a ping has no answer for five times as long."""
+    """The connection is closed if the peer's host acknowledges nothing for this long, or a ping has
+    no answer for five times as long.
+    """
     connect_timeout_s: PositiveFloat = 2.0
     """Time to connect or to answer a probe, after which a replica is avoided."""
     reconnect_backoff_min_s: PositiveFloat = 0.1
@@ -224,7 +234,9 @@ class ServiceSettings(BaseSettings):
     )
 
     well_known_address: ClassVar[str | None] = None
-    """Where the service's program listens unless `GRPC__LISTEN` is set or the port is taken. A server within another program takes a free port."""
+    """Where the service's program listens unless `GRPC__LISTEN` is set or the port is taken. A
+    server within another program takes a free port.
+    """
 
     zone: str = Field(default="", max_length=255)
     """The availability zone, as in `broker.rack`. Callers prefer working replicas of their own zone."""

@@ -63,7 +63,8 @@ async def running_server(
             connect(settings.storage.endpoints, settings=settings.storage.client, identity=identity)
         )
         probe = StorageProbe(storage)
-        # When all services start together, the first claim should neither fail nor report a problem that is about to end.
+        # When all services start together, the first claim should neither fail nor report a problem
+        # that is about to end.
         await asyncio.gather(probe.await_start(), metadata.until_connected())
         await enter(probe.loop)
         store = GrpcJournalStore(metadata)

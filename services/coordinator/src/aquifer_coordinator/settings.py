@@ -28,7 +28,9 @@ class CoordinatorSettings(ServiceSettings):
     producer_id_expiration_ms: PositiveInt = 86_400_000
     """Replaces the brokers' `producer.id.expiration.ms` for coordinated topics."""
     await_mirror: bool = False
-    """Acknowledges a batch only once its offset is in the bucket, even if the database is known to survive the loss of its machine. Adds one PUT of latency."""
+    """Acknowledges a batch only once its offset is in the bucket, even if the database is known to
+    survive the loss of its machine. Adds one PUT of latency.
+    """
 
     @field_validator("advertised")
     @classmethod

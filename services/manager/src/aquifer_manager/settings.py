@@ -50,18 +50,26 @@ class ManagerSettings(ServiceSettings):
     storage: RoleSettings = RoleSettings(class_name=_GRPC_STORAGE)
     """`remote.log.storage.manager.class.name` and `remote.log.storage.*`."""
     metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)
-    """`remote.log.metadata.manager.class.name` and `remote.log.metadata.*`. For brokers that leave the class unset, use `aquifer_client.TopicBasedRemoteLogMetadataManager`."""
+    """`remote.log.metadata.manager.class.name` and `remote.log.metadata.*`. For brokers that leave
+    the class unset, use `aquifer_client.TopicBasedRemoteLogMetadataManager`.
+    """
     broker_client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """Client settings for the brokers' BrokerLogService."""
     broker_plaintext_ports: tuple[int, ...] = ()
     """JSON list of ports on which BrokerLogService is called without TLS or a token, while brokers move to TLS."""
     data_dir: Path = Path("/var/lib/aquifer/manager")
-    """Directory of the index cache, local remote indexes and segments that are being rewritten; rebuilt from the store if lost."""
+    """Directory of the index cache, local remote indexes and segments that are being rewritten;
+    rebuilt from the store if lost.
+    """
 
     thread_pool_size: int = Field(default=10, ge=1, le=1000)
-    """`remote.log.manager.thread.pool.size`: maximum concurrent runs per task type; four times as many for partition deletions."""
+    """`remote.log.manager.thread.pool.size`: maximum concurrent runs per task type; four times as
+    many for partition deletions.
+    """
     task_interval_ms: int = Field(default=30_000, ge=1, le=_INT32_MAX)
-    """`remote.log.manager.task.interval.ms`: delay after a successful run. A task with nothing to do waits for a change instead, and runs at least every 120 intervals."""
+    """`remote.log.manager.task.interval.ms`: delay after a successful run. A task with nothing to
+    do waits for a change instead, and runs at least every 120 intervals.
+    """
     task_retry_backoff_ms: int = Field(default=500, ge=1)
     """`remote.log.manager.task.retry.backoff.ms`: initial backoff after a failed run."""
     task_retry_backoff_max_ms: int = Field(default=30_000, ge=1)
@@ -92,10 +100,14 @@ class ManagerSettings(ServiceSettings):
     rewrite_max_bytes_per_second: int = Field(default=64 * 1024**2, ge=1)
     """Rate limit for what merging and compaction read and write together."""
     compaction_buffer_bytes: int = Field(default=320 * 1024**2, ge=1024)
-    """`log.cleaner.dedupe.buffer.size` for coordinated topics: maximum memory for the keys of one compaction pass, at 32 bytes per key. Only what a pass needs is allocated."""
+    """`log.cleaner.dedupe.buffer.size` for coordinated topics: maximum memory for the keys of one
+    compaction pass, at 32 bytes per key. Only what a pass needs is allocated.
+    """
 
     reader_threads: int = Field(default=10, ge=1, le=1000)
-    """`remote.log.reader.threads`: maximum concurrent read plans and searches by timestamp. It limits the reads themselves only for brokers with `aquifer.remote.fetch.path=manager`."""
+    """`remote.log.reader.threads`: maximum concurrent read plans and searches by timestamp. It
+    limits the reads themselves only for brokers with `aquifer.remote.fetch.path=manager`.
+    """
     reader_max_pending_tasks: int = Field(default=100, ge=1, le=100_000)
     """`remote.log.reader.max.pending.tasks`: maximum requests that wait for a reader thread; the excess is rejected."""
     fetch_timeout_ms: int = Field(default=30_000, ge=1)
@@ -109,9 +121,13 @@ class ManagerSettings(ServiceSettings):
     """`remote.log.retention.bytes`: overrides `retention.bytes` of topics for remote segments."""
 
     copy_max_bytes_per_second: int | None = Field(default=None, ge=1)
-    """Rate limit for this manager's copies from all brokers together, besides each broker's `remote.log.manager.copy.max.bytes.per.second`; unset: no limit."""
+    """Rate limit for this manager's copies from all brokers together, besides each broker's
+    `remote.log.manager.copy.max.bytes.per.second`; unset: no limit.
+    """
     fetch_max_bytes_per_second: int | None = Field(default=None, ge=1)
-    """Rate limit for this manager's remote reads for all brokers together, besides each broker's `remote.log.manager.fetch.max.bytes.per.second`; unset: no limit."""
+    """Rate limit for this manager's remote reads for all brokers together, besides each broker's
+    `remote.log.manager.fetch.max.bytes.per.second`; unset: no limit.
+    """
     quota_window_seconds: int = Field(default=11, ge=1)
     """Averaging window of the quotas: `remote.log.manager.copy.quota.window.num` times the window size."""
 
@@ -130,21 +146,29 @@ class ManagerSettings(ServiceSettings):
     deletion_failure_topic_name: str = "__remote_segments_to_be_deleted"
     """`remote.log.deletion.failure.topic.name`: topic that lists segments whose deletion is failing."""
     deletion_failure_bootstrap_servers: str | None = None
-    """Brokers (host:port) that host the topic of failed deletions; unset: failures are logged and retried, but not published."""
+    """Brokers (host:port) that host the topic of failed deletions; unset: failures are logged and
+    retried, but not published.
+    """
     deletion_failure_client_properties: dict[str, SecretStr] = Field(default_factory=dict)
     """Kafka client properties for the topic of failed deletions, as JSON: `security.protocol`, `sasl.*` and `ssl.*`."""
 
     manifest_interval_ms: int = Field(default=30_000, ge=1)
-    """How often plain offset commits are saved in the cluster manifest, and so how much work consumers repeat after a rebuild."""
+    """How often plain offset commits are saved in the cluster manifest, and so how much work
+    consumers repeat after a rebuild.
+    """
 
     link_source_metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)
-    """The metadata service that the plugin of a link's source uses, if it is not this cluster's. Links then read tiered records from that bucket."""
+    """The metadata service that the plugin of a link's source uses, if it is not this cluster's.
+    Links then read tiered records from that bucket.
+    """
     link_source_storage: RoleSettings = RoleSettings(class_name=_GRPC_STORAGE)
     """The storage service of that plugin."""
     wal_interval_ms: int = Field(default=10_000, ge=1)
     """Interval at which the manager asks leaders which WAL files they still need, and deletes the others."""
     wal_scan_interval_ms: int = Field(default=900_000, ge=1)
-    """Interval between listings of the store that find unregistered WAL files; the first runs at startup. Files of coordinated topics are listed at least this often."""
+    """Interval between listings of the store that find unregistered WAL files; the first runs at
+    startup. Files of coordinated topics are listed at least this often.
+    """
 
     lease_ms: int = Field(default=30_000, ge=100)
     """A broker is unregistered after this long without a heartbeat."""

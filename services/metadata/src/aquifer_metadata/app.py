@@ -168,7 +168,9 @@ logger = structlog.get_logger(__name__)
 
 _MIN_LEASE_CHECK_S = 0.05
 _RESERVED_CONNECTIONS = 8
-"""Three for database positions, two for brokers' renewals, and the rest for checks and the coordinator's lease and rounds."""
+"""Three for database positions, two for brokers' renewals, and the rest for checks and the
+coordinator's lease and rounds.
+"""
 _DAY_MS = 24 * 3600 * 1000
 _SEGMENT_WATCHES = (
     "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition",

@@ -14,13 +14,19 @@ class DatabaseSettings(Group):
     """PostgreSQL connection options."""
 
     dsn: SecretStr = SecretStr("postgresql://aquifer@127.0.0.1:5432/aquifer")
-    """A libpq connection string, as a postgresql:// URL or as key=value pairs. Beyond loopback, `sslmode` defaults to `require`."""
+    """A libpq connection string, as a postgresql:// URL or as key=value pairs. Beyond loopback,
+    `sslmode` defaults to `require`.
+    """
     password_file: Path | None = None
     """A file that holds only the password. It is read for each new connection, so the password can rotate."""
     rds_iam_region: str | None = Field(default=None, pattern=r"^[a-z]+(-[a-z0-9]+)+$")
-    """The AWS region of an RDS or Aurora database. Each new connection then signs in with an IAM token instead of a password."""
+    """The AWS region of an RDS or Aurora database. Each new connection then signs in with an IAM
+    token instead of a password.
+    """
     durable: bool = False
-    """States that the database loses no commit with its machine, for a managed service whose replication is hidden. Acknowledgements then never wait for the bucket."""
+    """States that the database loses no commit with its machine, for a managed service whose
+    replication is hidden. Acknowledgements then never wait for the bucket.
+    """
     pooling: Literal["auto", "session", "transaction"] = "auto"
     """Use `transaction` behind a transaction pooler, otherwise `session`. `auto` detects a pooler."""
     pool_size: PositiveInt = 16
@@ -49,19 +55,25 @@ class ClusterSettings(Group):
     lease_check_interval_s: PositiveFloat = 0.5
     """Interval between checks for expired leases."""
     watch_poll_s: PositiveFloat = 0.2
-    """Interval at which watches poll while notifications do not arrive, as behind a pooler. Otherwise they poll at most once a second."""
+    """Interval at which watches poll while notifications do not arrive, as behind a pooler.
+    Otherwise they poll at most once a second.
+    """
     watch_heartbeat_s: PositiveFloat = 5.0
     """Maximum interval between messages of a cluster watch."""
     default_partitions: PositiveInt | None = None
     """Overrides the brokers' `num.partitions`. A broker with a disk still applies its own value if that is higher."""
     default_replication_factor: PositiveInt | None = None
-    """Overrides the brokers' `default.replication.factor`. A broker with a disk still applies its own value if that is higher."""
+    """Overrides the brokers' `default.replication.factor`. A broker with a disk still applies its
+    own value if that is higher.
+    """
     max_replication_factor: PositiveInt | None = None
     """Highest replication factor accepted."""
     max_partitions_per_topic: PositiveInt = 10_000
     """Maximum number of partitions per topic."""
     wal_epoch_ms: int = Field(default=30_000, ge=100, le=3_600_000)
-    """Length of a WAL epoch, which must be equal on all replicas. A WAL file can be committed for two to three epochs."""
+    """Length of a WAL epoch, which must be equal on all replicas. A WAL file can be committed for
+    two to three epochs.
+    """
 
     @model_validator(mode="after")
     def _the_default_is_not_refused(self) -> Self:
@@ -95,11 +107,15 @@ class RemoteLogSettings(Group):
     undelete_grace_s: float | None = Field(default=None, ge=0, le=10 * 365 * 86_400)
     """How long deleted data stays in the trash; 0 disables the trash. Unset, it is 24 hours."""
     final_deletion_topics: re.Pattern[str] | None = None
-    """Topics whose whole name matches this regular expression skip the trash. Apache Kafka needs it in place of `aquifer.trash.enable`."""
+    """Topics whose whole name matches this regular expression skip the trash. Apache Kafka needs it
+    in place of `aquifer.trash.enable`.
+    """
     history_days: PositiveInt = 90
     """Retention of segment history. Entries that describe the current state are always kept."""
     diskless_history_days: PositiveInt = 3
-    """Retention of the history of deleted segments of diskless topics, which are many and mostly merged. It counts only if it is below `history_days`."""
+    """Retention of the history of deleted segments of diskless topics, which are many and mostly
+    merged. It counts only if it is below `history_days`.
+    """
     prune_batch: PositiveInt = 1_000
     """History entries examined per pruning transaction."""
     prune_interval_s: PositiveFloat = 21_600.0

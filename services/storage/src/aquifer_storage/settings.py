@@ -43,7 +43,9 @@ class S3Settings(Group):
     secret_key: SecretStr = SecretStr("aquifer-secret")
     """Secret access key."""
     region: str = "us-east-1"
-    """Region of the bucket. If unset, an AWS endpoint names it, or else `AWS_REGION` or `AWS_DEFAULT_REGION` unless the provider is `static`."""
+    """Region of the bucket. If unset, an AWS endpoint names it, or else `AWS_REGION` or
+    `AWS_DEFAULT_REGION` unless the provider is `static`.
+    """
     secure: bool = False
     """Uses TLS even for an endpoint on loopback."""
     ca_file: Path | None = None
@@ -65,7 +67,9 @@ class S3Settings(Group):
     virtual_host_style: bool | None = None
     """Uses virtual-hosted addressing; unset: path style, except on AWS."""
     sign_payloads: bool = True
-    """Signs each payload's SHA-256 if there is no TLS. If off, only the CRC-32C is signed, which saves a fifth of the CPU."""
+    """Signs each payload's SHA-256 if there is no TLS. If off, only the CRC-32C is signed, which
+    saves a fifth of the CPU.
+    """
     create_bucket: bool = True
     """Creates the bucket when it is missing."""
     connections: PositiveInt = 32
@@ -111,7 +115,9 @@ class GcsSettings(CloudSettings):
     endpoint: str | None = None
     """URL of a private endpoint or an emulator; unset: Google's."""
     credentials_file: Path | None = None
-    """JSON key of a service account, or a configuration of workload identity federation; unset: Application Default Credentials."""
+    """JSON key of a service account, or a configuration of workload identity federation; unset:
+    Application Default Credentials.
+    """
     anonymous: bool = False
     """Uses no credentials, for an emulator. Required with an http:// endpoint."""
 
@@ -126,7 +132,9 @@ class AzureSettings(CloudSettings):
     endpoint: str | None = None
     """URL of the account's Blob service; unset: `https://ACCOUNT.blob.core.windows.net`."""
     account_key: SecretStr | None = None
-    """Shared key of the account. Without a key, SAS token or connection string, Azure's `DefaultAzureCredential` is used."""
+    """Shared key of the account. Without a key, SAS token or connection string, Azure's
+    `DefaultAzureCredential` is used.
+    """
     sas_token: SecretStr | None = None
     """Shared access signature with the permissions read, write, delete and list."""
     connection_string: SecretStr | None = None
@@ -213,7 +221,9 @@ class WalSettings(Group):
     cache_bytes: PositiveInt = 256 * MIB
     """Memory budget for recently written or read WAL files. A file is downloaded once while it stays cached."""
     max_transfers: PositiveInt = 16
-    """Maximum concurrent WAL transfers in each direction. Each holds a file in memory. As many uploads of up to 64 KiB may run beside them."""
+    """Maximum concurrent WAL transfers in each direction. Each holds a file in memory. As many
+    uploads of up to 64 KiB may run beside them.
+    """
 
 
 class DiskCacheSettings(Group):
@@ -231,14 +241,18 @@ class EncryptionSettings(Group):
     key_ring_file: Path | None = None
     """JSON file that lists the key-encryption keys, reloaded on change. Enables encryption of new segments."""
     login_key_file: Path | None = None
-    """File with a key that encrypts only the logins of links, where there is no key ring. It is created if it is missing and its folder is writable."""
+    """File with a key that encrypts only the logins of links, where there is no key ring. It is
+    created if it is missing and its folder is writable.
+    """
 
 
 class MetadataLinkSettings(Group):
     """The metadata service that describes this store."""
 
     endpoints: str = ""
-    """Comma-separated host:port addresses; required. With `none` the service runs alone: it has no trash, detects no wrong bucket or second database, and finishes no stalled deletions."""
+    """Comma-separated host:port addresses; required. With `none` the service runs alone: it has no
+    trash, detects no wrong bucket or second database, and finishes no stalled deletions.
+    """
     client: GrpcClientSettings = GrpcClientSettings(max_attempts=2)
     """gRPC client settings."""
     interval_s: PositiveFloat = 5.0
@@ -283,6 +297,8 @@ class StorageSettings(ServiceSettings):
     disk_cache: DiskCacheSettings = DiskCacheSettings()
     """On-disk chunk cache."""
     limits_file: Path | None = None
-    """JSON file that limits copy, fetch, verify and delete, reloaded on change: `{"copy": {"bytes_per_s": 104857600, "concurrency": 8}}`."""
+    """JSON file that limits copy, fetch, verify and delete, reloaded on change: `{"copy":
+    {"bytes_per_s": 104857600, "concurrency": 8}}`.
+    """
     limits_check_interval_s: PositiveFloat = 1.0
     """Interval between checks of the limits file."""

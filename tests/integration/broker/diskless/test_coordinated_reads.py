@@ -1,4 +1,7 @@
-"""Reading coordinated topics from copies. The tests share a cluster: broker 1 is in zone a, brokers 2 and 3 in zone b."""
+"""Reading coordinated topics from copies.
+
+The tests share a cluster: broker 1 is in zone a, brokers 2 and 3 in zone b.
+"""
 
 import asyncio
 import datetime

@@ -1,4 +1,7 @@
-"""Produce requests and transactions on coordinated topics, over the wire. Each test starts all services, so it covers several cases."""
+"""Produce requests and transactions on coordinated topics, over the wire.
+
+Each test starts all services, so it covers several cases.
+"""
 
 import asyncio
 import copy
@@ -38,7 +41,10 @@ COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 
 @pytest.fixture
 async def cluster(coordinated_cluster, monkeypatch):
-    """With the coordinated topic `t`, and `probes` by broker id. A stalled machine is no outage, and no file gets too old."""
+    """With the coordinated topic `t`, and `probes` by broker id.
+
+    A stalled machine is no outage, and no file gets too old.
+    """
     advance = sequencer.Sequencer.advance
     monkeypatch.setattr(
         sequencer.Sequencer, "advance", lambda self, epoch, _: advance(self, epoch, -1)

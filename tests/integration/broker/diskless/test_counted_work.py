@@ -1,4 +1,5 @@
-"""The statements, commits, RPCs and PUTs of a write, a roll and an idle second, with one broker on a store with free requests.
+"""The statements, commits, RPCs and PUTs of a write, a roll and an idle second, with one broker on
+a store with free requests.
 
 Periodic work is allowed for by the time that has passed, so a slow machine cannot fail a test.
 """

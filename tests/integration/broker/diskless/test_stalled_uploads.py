@@ -1,4 +1,6 @@
-"""A WAL upload whose connection stalls is stored all the same, on real stores, and the stalled request replaces nothing."""
+"""A WAL upload whose connection stalls is stored all the same, on real stores, and the stalled
+request replaces nothing.
+"""
 
 import asyncio
 import re

@@ -1,4 +1,7 @@
-"""Every kind of topic that takes writes makes Kafka's checks of Produce and DeleteRecords. The tests share a cluster."""
+"""Every kind of topic that takes writes makes Kafka's checks of Produce and DeleteRecords.
+
+The tests share a cluster.
+"""
 
 import itertools
 import time

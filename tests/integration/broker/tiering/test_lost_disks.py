@@ -1,4 +1,6 @@
-"""A leader whose disk or files were lost takes its log's end, epochs and producers from remote storage (Kafka's TierStateMachine)."""
+"""A leader whose disk or files were lost takes its log's end, epochs and producers from remote
+storage (Kafka's TierStateMachine).
+"""
 
 import asyncio
 import shutil

@@ -1,4 +1,6 @@
-"""Several reads by one plan of the manager, and what ends its use (SR-19, Kafka's RemoteLogReader, RemoteLogManager)."""
+"""Several reads by one plan of the manager, and what ends its use (SR-19, Kafka's RemoteLogReader,
+RemoteLogManager).
+"""
 
 from collections.abc import AsyncIterator
 from typing import Any

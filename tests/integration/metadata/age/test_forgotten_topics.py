@@ -23,7 +23,10 @@ DAY_MS = 86_400_000
 NOW_MS = int(time.time() * 1000)
 THEN_MS = NOW_MS - 100 * DAY_MS
 ID, OTHER = f"'{uuid.uuid4()}'", f"'{uuid.uuid4()}'"
-PARTITIONS = "INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version, delete_state, delete_event_timestamp_ms)"
+PARTITIONS = (
+    "INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version, "
+    "delete_state, delete_event_timestamp_ms)"
+)
 DELETED = f"""
 {PARTITIONS} SELECT {ID}, generate_series(0, 1), 'job', 0, 3, 2, {THEN_MS};
 INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, reason, trace_id, delete_state)
@@ -32,14 +35,20 @@ INSERT INTO offset_gap VALUES ({ID}, 0, 0, 5, true);
 INSERT INTO cluster_change (version, broker_ids, topic_ids, deleted_topic_ids, broker_configs) VALUES (1, '{{}}', '{{}}', ARRAY[{ID}::uuid], '{{}}');
 INSERT INTO journal_shard (shard, head_hash, floor) VALUES (0, '', {NOW_MS})
 """
-RECOVERY = "INSERT INTO cluster_recovery (id, manifest_sequence, cluster_id_unknown, outdated, awaited_brokers, excluded_topic_ids)"
+RECOVERY = (
+    "INSERT INTO cluster_recovery (id, manifest_sequence, cluster_id_unknown, outdated, "
+    "awaited_brokers, excluded_topic_ids)"
+)
 REMAINS = [
     f"UPDATE remote_log_partition SET delete_event_timestamp_ms = {NOW_MS} WHERE partition = 1",
     "UPDATE remote_log_partition SET delete_state = 1 WHERE partition = 1",
     f"{PARTITIONS} VALUES ({ID}, 2, 'job', 0, 0, NULL, NULL)",
     f"INSERT INTO topic VALUES ({ID}, 'job', 'job', '{{}}')",
     f"INSERT INTO deleted_topic VALUES ({ID}, 'job', '{{}}', '[]', '[]', '[]', 0, 0)",
-    f"INSERT INTO remote_log_segment VALUES ({OTHER}, {ID}, 0, 0, 0, 0, 0, 0, 0, 2, '{{0}}', '{{0}}', NULL, true, NULL, 1, 0, 0)",
+    (
+        f"INSERT INTO remote_log_segment VALUES ({OTHER}, {ID}, 0, 0, 0, 0, 0, 0, 0, 2, '{{0}}', "
+        "'{0}', NULL, true, NULL, 1, 0, 0)"
+    ),
     f"INSERT INTO coordinated_log (topic_id, partition, shard) VALUES ({ID}, 0, 0)",
     f"INSERT INTO coordinated_chunk VALUES ({OTHER}, 0, 1, 0, {THEN_MS}, {THEN_MS}, '')",
     f"UPDATE journal_shard SET floor = {THEN_MS}",

@@ -1,4 +1,7 @@
-"""A backup's snapshot keeps old row versions, which acknowledgements must not read. Release 0.4.0 shares those tables."""
+"""A backup's snapshot keeps old row versions, which acknowledgements must not read.
+
+Release 0.4.0 shares those tables.
+"""
 
 import asyncio
 from dataclasses import replace

@@ -1,4 +1,6 @@
-"""ClusterMetadataService through gRPC, on a real PostgreSQL: leases of brokers, and the leadership that goes with them."""
+"""ClusterMetadataService through gRPC, on a real PostgreSQL: leases of brokers, and the leadership
+that goes with them.
+"""
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb

@@ -57,7 +57,9 @@ ENDPOINTS = (Endpoint(listener="PLAINTEXT", host="localhost", port=9092),)
 
 
 class Follower:
-    """A view and the audit's copy that follow the watch, as a broker of this release or, unless `accepts_partial`, of 0.4.0."""
+    """A view and the audit's copy that follow the watch, as a broker of this release or, unless
+    `accepts_partial`, of 0.4.0.
+    """
 
     def __init__(self, channel, *, accepts_partial=True):
         self.view, self.received_bytes, self.snapshots = ClusterView(), 0, 0

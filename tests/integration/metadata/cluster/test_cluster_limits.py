@@ -1,4 +1,6 @@
-"""ClusterMetadataService on a real PostgreSQL: past a limit the caller gets an error that names it, and nothing is stored."""
+"""ClusterMetadataService on a real PostgreSQL: past a limit the caller gets an error that names it,
+and nothing is stored.
+"""
 
 from dataclasses import replace
 from typing import Any

@@ -1,4 +1,6 @@
-"""ClusterMetadataService through gRPC, on a real PostgreSQL: topics and settings: created, changed, refused, deleted."""
+"""ClusterMetadataService through gRPC, on a real PostgreSQL: topics and settings: created, changed,
+refused, deleted.
+"""
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb

@@ -231,8 +231,9 @@ async def test_a_partition_that_apache_kafka_marks_has_not_had_its_time(service)
 
 async def test_brokers_learn_no_fate_during_a_recovery(service):
     service.sql(
-        "INSERT INTO cluster_recovery (id, manifest_sequence, outdated, awaited_brokers, cluster_id_unknown, excluded_topic_ids)"
-        " VALUES (1, 0, false, '{1}', false, '{}') ON CONFLICT (id) DO UPDATE SET awaited_brokers = '{1}'"
+        "INSERT INTO cluster_recovery (id, manifest_sequence, outdated, awaited_brokers, "
+        "cluster_id_unknown, excluded_topic_ids) VALUES (1, 0, false, '{1}', false, '{}') ON "
+        "CONFLICT (id) DO UPDATE SET awaited_brokers = '{1}'"
     )
 
     with pytest.raises(UnavailableError):

@@ -96,7 +96,10 @@ async def test_the_cached_manifest_follows_every_table(database, cluster_stub, m
         "UPDATE kept_start SET start_offset = 4",
         "UPDATE kept_start SET steps = '[[4, 6, 1, 1, 9], [6, 8, 2, 2, 10]]'",
         f"INSERT INTO offset_gap VALUES ({ONE}, 0, 1, 2, true)",
-        f"INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version, earliest_log_offset) VALUES ({ONE}, 0, 't1', 0, 1, 4)",
+        (
+            "INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, "
+            f"version, earliest_log_offset) VALUES ({ONE}, 0, 't1', 0, 1, 4)"
+        ),
         f"INSERT INTO deleted_topic VALUES (md5('x')::uuid, 'x', '{{}}', '[]', '[]', '[]', 1, {2**62})",
         f"DELETE FROM topic WHERE topic_id = {ONE}",
         "TRUNCATE share_state",
@@ -212,7 +215,10 @@ async def test_the_audit_reads_only_changed_topics_and_keeps_its_findings(
 
     await run(
         metadata_database,
-        "INSERT INTO coordinated_log (topic_id, partition, shard, end_offset) SELECT topic_id, 1, 0, 9 FROM topic WHERE name = 'b'",
+        (
+            "INSERT INTO coordinated_log (topic_id, partition, shard, end_offset) SELECT "
+            "topic_id, 1, 0, 9 FROM topic WHERE name = 'b'"
+        ),
     )
     assert await audit() == (["journal_damaged"], [[ids[1]]])
     assert await audit() == (["journal_damaged"], [])

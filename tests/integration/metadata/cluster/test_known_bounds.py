@@ -1,4 +1,7 @@
-"""The metadata service keeps the bounds that audits find, through deletions and rebuilds. The leader's answers are given."""
+"""The metadata service keeps the bounds that audits find, through deletions and rebuilds.
+
+The leader's answers are given.
+"""
 
 import gzip
 import json

@@ -189,7 +189,10 @@ async def test_nothing_outlives_a_transaction_behind_pgbouncer(database_dsn, thr
         assert set(await asyncio.gather(*timeouts)) == {"5s"}
     assert run(pooled, "SHOW lock_timeout") == ["0"]
     assert run(pooled, "SELECT name FROM pg_prepared_statements") == []
-    locks = "SELECT 1 FROM pg_locks JOIN pg_database d ON d.oid = database WHERE locktype = 'advisory' AND datname = current_database()"
+    locks = (
+        "SELECT 1 FROM pg_locks JOIN pg_database d ON d.oid = database WHERE locktype = "
+        "'advisory' AND datname = current_database()"
+    )
     assert run(database_dsn, locks) == []
 
 

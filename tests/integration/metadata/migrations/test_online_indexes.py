@@ -1,4 +1,6 @@
-"""The index of a large table is built while others write, by one of the services that start, and again when an attempt was cut off."""
+"""The index of a large table is built while others write, by one of the services that start, and
+again when an attempt was cut off.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator

@@ -362,7 +362,10 @@ async def test_a_rebuild_makes_a_deletion_that_only_the_disks_show_final_unless_
 
 
 async def test_an_untiered_deletion_is_final_although_it_is_declared_after_tiering_began(service):
-    """The leader reports none, the same or a higher start first. Its first segment has left the log by then in the last case."""
+    """The leader reports none, the same or a higher start first.
+
+    Its first segment has left the log by then in the last case.
+    """
     for reported in (None, 60, 80):
         now = service(DAY)
         now.where = builders.topic_id_partition(topic=f"reported-{reported}")

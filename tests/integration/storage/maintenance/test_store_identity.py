@@ -479,7 +479,10 @@ async def test_a_locked_object_holds_up_no_other_superseded_data(services, tmp_p
 
 
 async def stray_beside_a_live_segment(services, storage, store, live_bytes, epochs):
-    """Returns the key of 20,000 bytes of batches without a manifest, and their partition. Without an epoch, they cannot be read."""
+    """Returns the key of 20,000 bytes of batches without a manifest, and their partition.
+
+    Without an epoch, they cannot be read.
+    """
     live_epoch, stray_epoch = epochs
     live = builders.segment(size_bytes=live_bytes, leader_epoch=live_epoch)
     await services.metadata.add_remote_log_segment_metadata(live.metadata)

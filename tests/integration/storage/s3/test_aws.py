@@ -63,7 +63,9 @@ class Issuer(SystemClock):
         body = "".join(f"<{name}>{value}</{name}>" for name, value in fields.items())
         return (
             200,
-            f"<R><AssumeRoleWithWebIdentityResult><Credentials>{body}</Credentials></AssumeRoleWithWebIdentityResult></R>",
+            (
+                f"<R><AssumeRoleWithWebIdentityResult><Credentials>{body}</Credentials></AssumeRoleWithWebIdentityResult></R>"
+            ),
         )
 
 

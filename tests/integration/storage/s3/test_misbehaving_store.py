@@ -39,7 +39,10 @@ TRANSIENT = {
 
 @pytest.fixture
 def store(behind_proxy: Callable[..., S3ObjectStore]) -> S3ObjectStore:
-    """The real store behind the proxy. It waits for slow responses, as a request that it gave up could take effect later."""
+    """The real store behind the proxy.
+
+    It waits for slow responses, as a request that it gave up could take effect later.
+    """
     return behind_proxy(read_timeout_s=60, retry_timeout_s=6)
 
 

@@ -249,7 +249,9 @@ async def test_bulk_reads_check_the_certificate_and_leave_failures_to_the_usual_
 async def test_the_stores_authority_is_replaced_without_a_restart(
     s3_server: S3Endpoint, bucket: str, tmp_path: Path
 ) -> None:
-    """Each new connection asks for the newest authorities that are whole; a file that is being written changes nothing."""
+    """Each new connection asks for the newest authorities that are whole; a file that is being
+    written changes nothing.
+    """
     old, new = Authority("old"), Authority("new")
     server, client = TlsFolder(tmp_path / "server"), TlsFolder(tmp_path / "client")
     client.write(old, pair=old.issue())

@@ -419,7 +419,9 @@ async def test_the_manifest_says_how_the_segment_is_sealed(
 async def test_next_chunk_is_encoded_during_upload_within_budget(
     storage: RemoteStorage, objects: HookedObjectStore
 ) -> None:
-    """With room in the budget two chunks are at work beside the buffers; without, one at a time; memory is given back."""
+    """With room in the budget two chunks are at work beside the buffers; without, one at a time;
+    memory is given back.
+    """
     most_bytes = 0
 
     async def look(operation: str, key: str) -> None:

@@ -1,4 +1,6 @@
-"""A deleted segment keeps its data for the grace period, can be given to another topic meanwhile, and then leaves without a trace."""
+"""A deleted segment keeps its data for the grace period, can be given to another topic meanwhile,
+and then leaves without a trace.
+"""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -485,7 +487,9 @@ async def test_a_restored_segment_keeps_its_data_in_a_replica_that_lacks_its_mar
 
 @pytest.mark.parametrize("name", ["back", "returned"])
 async def test_the_service_pins_a_restored_segments_data_before_it_sweeps(store, name):
-    """The restored topic's objects sort before or after the data, which a replica of the bucket has without its mark and pin."""
+    """The restored topic's objects sort before or after the data, which a replica of the bucket has
+    without its mark and pin.
+    """
     keys = KEYS.of(await store.trashed())
     [restored] = await store.restore(name=name)
     await store.files.delete([keys.manifest, store.entries.pin_of(keys)])

@@ -14,7 +14,9 @@ _RETRY_S = 4
 
 
 class Broker:
-    """A broker's process. Each deletion of an object takes `deletion_s` longer, so that a few segments stand for many."""
+    """A broker's process. Each deletion of an object takes `deletion_s` longer, so that a few
+    segments stand for many.
+    """
 
     def __init__(self, controller, broker_id, *, metadata, storage, deletion_s=0):
         self.controller, self.id = controller, broker_id
@@ -111,7 +113,10 @@ class Broker:
             self._tasks[work, *arguments] = self._group.create_task(attempt())
 
     async def _delete(self, partition):
-        """Deletes a partition's remote data: it marks all segments, and then deletes their objects. Tiering it again ends that."""
+        """Deletes a partition's remote data: it marks all segments, and then deletes their objects.
+
+        Tiering it again ends that.
+        """
         calls, wish = self._calls, self.deletions.get(partition)
 
         def is_wanted():

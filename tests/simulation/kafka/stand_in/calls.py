@@ -121,7 +121,10 @@ class Calls:
         return [each for page in await _responses(call) for each in page.segments]
 
     async def upload(self, segment, data, epochs):
-        """Copies a segment, and gives it the custom metadata of the response. It is too small for an entry in the offset index."""
+        """Copies a segment, and gives it the custom metadata of the response.
+
+        It is too small for an entry in the offset index.
+        """
         last = segment.end_offset - segment.start_offset
         lines = (f"{epoch} {start}" for epoch, start in epochs.items())
         parts = {

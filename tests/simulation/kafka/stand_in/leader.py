@@ -17,7 +17,10 @@ _READ_FAILURE_S = 60
 
 
 class Leader:
-    """One leader epoch of a tiered partition. `changed` brings a report forward, and `pause` precedes the deletion of an object."""
+    """One leader epoch of a tiered partition.
+
+    `changed` brings a report forward, and `pause` precedes the deletion of an object.
+    """
 
     def __init__(self, calls, view, changed, pause):
         self.view, self.partition, self.epoch = view, view.partition, view.partition.epoch

@@ -22,7 +22,10 @@ def status(monkeypatch):
     monkeypatch.setattr(coordinators, "_CLAIM_POLL_S", 0.001)
 
     async def check(addresses, *owned, mirrored=(), head=0, at_first=()):
-        """`owned` has each shard's owner and load. `at_first` has changes of the last shard, one for each of the first reads."""
+        """`owned` has each shard's owner and load.
+
+        `at_first` has changes of the last shard, one for each of the first reads.
+        """
         rest = {"term": 1, "head": Head(head), "checkpoint_sequence": 0, "floor": 0}
         infos = tuple(
             ShardInfo(shard=shard, owner=owner, address=owner, load=load, **rest)

@@ -1,4 +1,6 @@
-"""Batches whose WAL files have arrived are kept once and in order, whatever the mirror lacks and however often the rebuild runs."""
+"""Batches whose WAL files have arrived are kept once and in order, whatever the mirror lacks and
+however often the rebuild runs.
+"""
 
 import random
 

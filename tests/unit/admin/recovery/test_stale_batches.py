@@ -1,4 +1,6 @@
-"""A batch that the mirror lacks may have been acknowledged, so a rebuild drops it only to protect a later write of its key."""
+"""A batch that the mirror lacks may have been acknowledged, so a rebuild drops it only to protect a
+later write of its key.
+"""
 
 import pytest
 from aquifer_admin.commands.metadata import _report

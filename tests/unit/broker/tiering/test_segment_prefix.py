@@ -1,4 +1,6 @@
-"""A log that starts from a remote segment has the lineage of all records before its start, and nothing of those after it."""
+"""A log that starts from a remote segment has the lineage of all records before its start, and
+nothing of those after it.
+"""
 
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,4 +1,6 @@
-"""The bytes of the journal, which databases and buckets keep, and of the requests that brokers of other releases send."""
+"""The bytes of the journal, which databases and buckets keep, and of the requests that brokers of
+other releases send.
+"""
 
 import hashlib
 

@@ -1,4 +1,6 @@
-"""What retention deletes: Kafka's RLMExpirationTask with all its vectors, and where Aquifer goes beyond it (SR-10, SR-11, SR-17)."""
+"""What retention deletes: Kafka's RLMExpirationTask with all its vectors, and where Aquifer goes
+beyond it (SR-10, SR-11, SR-17).
+"""
 
 from collections.abc import Iterable
 from dataclasses import replace

@@ -126,7 +126,9 @@ async def test_a_segment_that_holds_the_log_start_is_copied(world: TaskWorld) ->
 async def test_an_unclean_election_copies_again_from_where_the_epoch_was_cut(
     world: TaskWorld,
 ) -> None:
-    """Epochs 0@0, 1@150, 2@300, highest of epoch 0 = 200 -> 149 is the highest remote offset (Kafka's RLMCopyTask test case)."""
+    """Epochs 0@0, 1@150, 2@300, highest of epoch 0 = 200 -> 149 is the highest remote offset
+    (Kafka's RLMCopyTask test case).
+    """
     await put(
         Segment(tip=TIP, batches=[batch(0), batch(200)], epochs={0: 0}),
         world.storage,

@@ -63,7 +63,9 @@ async def copied(world: TaskWorld, count: int, config: TopicConfig) -> Simulated
 async def test_size_retention_deletes_exactly_the_oldest_in_excess(
     world: TaskWorld, expired: int
 ) -> None:
-    """SR-11, Kafka's RLMExpirationTask test case: retention.bytes = (50 - k) segments + local-only size -> exactly k oldest go."""
+    """SR-11, Kafka's RLMExpirationTask test case: retention.bytes = (50 - k) segments + local-only
+    size -> exactly k oldest go.
+    """
     log = await copied(world, 50, TopicConfig())
     size_bytes = log.segments[0].size_bytes
     log.local_only_bytes = 512

@@ -1,4 +1,7 @@
-"""Files are flushed through the drive's cache where the system has a call for that. The tests give Linux the name that macOS has."""
+"""Files are flushed through the drive's cache where the system has a call for that.
+
+The tests give Linux the name that macOS has.
+"""
 
 import errno
 import fcntl

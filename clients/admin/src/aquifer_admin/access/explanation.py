@@ -180,7 +180,10 @@ def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> 
 
 
 def _authorizer(configs: Mapping[str, str]) -> Authorizer:
-    """Reads the authorizer's settings from a broker's configs. Apache Kafka lists the two keys only if they are set, and then hides their values."""
+    """Reads the authorizer's settings from a broker's configs.
+
+    Apache Kafka lists the two keys only if they are set, and then hides their values.
+    """
     on_nodes = bool(configs.get(_ONLY_ON_NODES))
     users, everyone = configs.get(_SUPER_USERS), configs.get(_ALLOW_EVERYONE, "false")
     listed = frozenset(filter(None, map(str.strip, (users or "").split(";"))))

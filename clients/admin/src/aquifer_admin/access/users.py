@@ -123,10 +123,12 @@ async def delete_credentials(cluster: KafkaCluster, credentials: Sequence[Creden
 
 @asynccontextmanager
 async def absence_confirmed(cluster: KafkaCluster, *, dry_run: bool) -> AsyncIterator[None]:
-    """Surrounds the search for users or ACLs to delete. If it refuses, and a rebuild could still bring them back, raises that error instead.
+    """Surrounds the search for users or ACLs to delete.
 
-    A deletion takes effect even if its request fails because the store is down. A broker answers the next change, here one
-    without an effect, only once the bucket has every earlier one.
+    If it refuses, and a rebuild could still bring them back, raises that error instead.
+
+    A deletion takes effect even if its request fails because the store is down. A broker answers
+    the next change, here one without an effect, only once the bucket has every earlier one.
     """
     try:
         yield

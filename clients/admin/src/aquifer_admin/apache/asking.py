@@ -60,7 +60,10 @@ _TIERING_KEYS: Final = (
 async def connect_to_apache(
     session: Session, nodes: Snapshot
 ) -> AsyncIterator[KafkaCluster | None]:
-    """Connects to the cluster at `--bootstrap`. Yields None if there is no such option, or it names the broker nodes."""
+    """Connects to the cluster at `--bootstrap`.
+
+    Yields None if there is no such option, or it names the broker nodes.
+    """
     given = session.options.kafka
     settings = ClientSettings.read(given.bootstrap, given.command_config, given.properties)
     ours = {(endpoint.host, endpoint.port) for node in nodes.brokers for endpoint in node.endpoints}
@@ -76,7 +79,8 @@ async def connect_to_apache(
 async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -> Asked:
     """Asks about all topics, or the one with a name.
 
-    Without `logs` there are no offsets and sizes. With them, a request for all topics reads only the configs of tiering.
+    Without `logs` there are no offsets and sizes. With them, a request for all topics reads only
+    the configs of tiering.
     """
     response = await cluster.describe(None if topic is None else [topic])
     for described in response.topics:
@@ -101,7 +105,10 @@ async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -
 
 
 async def ask_metadata_levels(cluster: KafkaCluster, broker_ids: Iterable[int]) -> dict[int, int]:
-    """Returns the highest `metadata.version` that each of these brokers supports, if it says. No request tells a broker's release."""
+    """Returns the highest `metadata.version` that each of these brokers supports, if it says.
+
+    No request tells a broker's release.
+    """
     levels = {}
 
     async def ask(broker_id: int) -> None:
@@ -159,7 +166,10 @@ async def ask_topic_settings(session: Session, topic: str) -> list[Setting]:
 
 
 async def is_unknown_to_all(cluster: KafkaCluster, topic_id: str) -> bool:
-    """Whether every live broker says that no topic has the id. One alone may lag, and a listing omits what ACLs hide."""
+    """Whether every live broker says that no topic has the id.
+
+    One alone may lag, and a listing omits what ACLs hide.
+    """
     wanted = {"topic_id": UUID(bytes=KafkaUuid.parse(topic_id).raw), "name": None}
     responses = await in_parallel(
         cluster.ask(

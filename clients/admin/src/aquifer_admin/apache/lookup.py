@@ -20,13 +20,17 @@ from aquifer_admin.services.metadata import Snapshot
 async def find_apache_topic(
     session: Session, nodes: Snapshot, name: str, topic_id: str | None
 ) -> tuple[ApacheTopic | None, Apache]:
-    """Returns a topic of Apache Kafka with the clusters that were read. The topic is None if it is on broker nodes or does not exist.
+    """Returns a topic of Apache Kafka with the clusters that were read.
 
-    `--bootstrap` chooses among Apache Kafka clusters, and an existing topic comes before a deleted one.
+    The topic is None if it is on broker nodes or does not exist.
+
+    `--bootstrap` chooses among Apache Kafka clusters, and an existing topic comes before a deleted
+    one.
 
     Raises:
         InvalidRequestError: several topics have the name.
-        AquiferError: only the cluster at `--bootstrap` could have the topic, and it cannot be asked.
+        AquiferError: only the cluster at `--bootstrap` could have the topic, and it cannot be
+            asked.
     """
     ours = next((str(topic.topic_id) for topic in nodes.topics if topic.name == name), None)
     if ours is not None and topic_id in (None, ours):

@@ -21,6 +21,9 @@ def has_other_metadata_manager(configs: Mapping[str, str]) -> bool:
 
 
 def copies_to_aquifer(configs: Mapping[str, str]) -> bool:
-    """Whether a broker's new segments go to the storage service. Kafka hides the value of `previous.copy`, so it counts if it is set."""
+    """Whether a broker's new segments go to the storage service.
+
+    Kafka hides the value of `previous.copy`, so it counts if it is set.
+    """
     has_ours = is_tiering_on(configs) and configs.get(STORAGE_MANAGER) == OUR_STORAGE_MANAGER
     return has_ours and not any(key.endswith("aquifer.previous.copy") for key in configs)

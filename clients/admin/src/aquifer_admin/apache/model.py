@@ -100,7 +100,9 @@ class ApacheTopic:
 
     @property
     def is_unconfirmed(self) -> bool:
-        """Whether neither Kafka nor a leader's report shows that the metadata service keeps the tiered topic's segments."""
+        """Whether neither Kafka nor a leader's report shows that the metadata service keeps the
+        tiered topic's segments.
+        """
         is_silent = self.settings is None and not any(log.reported for log in self.logs)
         return self.is_tiered and is_silent and not (self.is_left or self.is_restored)
 

@@ -28,7 +28,9 @@ from aquifer_admin.services.metadata import Snapshot
 async def read_apache(
     session: Session, nodes: Snapshot, topic: str | None = None, *, logs: bool = True
 ) -> Apache:
-    """Reads all Apache Kafka clusters, with all topics or those with a name. Without `logs`, offsets and sizes are only the reported ones.
+    """Reads all Apache Kafka clusters, with all topics or those with a name.
+
+    Without `logs`, offsets and sizes are only the reported ones.
 
     Raises:
         AquiferError: the metadata service failed. A failure of Kafka is returned as `problem`.
@@ -127,7 +129,9 @@ def _cluster(
 
 
 def _with_unknown_segments(cluster: ApacheCluster) -> Iterator[ApacheTopic]:
-    """Marks the tiered topics of an asked cluster whose segments the metadata service does not keep, or keeps only for some replicas."""
+    """Marks the tiered topics of an asked cluster whose segments the metadata service does not
+    keep, or keeps only for some replicas.
+    """
     ours = cluster.brokers_on_service
     others = {
         key for key, configs in cluster.configs.items() if has_other_metadata_manager(configs)
@@ -135,7 +139,10 @@ def _with_unknown_segments(cluster: ApacheCluster) -> Iterator[ApacheTopic]:
     for topic in cluster.topics:
         reason = None
         if others & topic.replicas or (others and not ours):
-            reason = f"Apache Kafka keeps the segment metadata of topic {topic.name} with another manager than Aquifer's"
+            reason = (
+                f"Apache Kafka keeps the segment metadata of topic {topic.name} with another "
+                "manager than Aquifer's"
+            )
         elif not (ours or cluster.reports):
             reason = f"no broker of topic {topic.name} is known to use Aquifer's metadata manager"
         yield replace(topic, why_segments_unknown=reason) if reason and topic.is_tiered else topic

@@ -24,7 +24,9 @@ class Release:
 
 
 def release_of(reported: str, metadata_level: int | None) -> Release:
-    """Combines the version in the plugin's report, if any, with the highest `metadata.version` that the broker supports."""
+    """Combines the version in the plugin's report, if any, with the highest `metadata.version` that
+    the broker supports.
+    """
     if match := _APACHE_VERSION.match(reported):
         version = tuple(map(int, match.groups()))
         return Release(first=version, last=version, text=f"Kafka {match[0]}")

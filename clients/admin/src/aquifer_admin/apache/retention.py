@@ -10,7 +10,10 @@ from aquifer_admin.cluster.retention import Limit
 def first_kept(
     segments: Iterable[RemoteLogSegmentMetadata], limit: Limit, log_bytes: int, now_ms: int
 ) -> RemoteLogSegmentMetadata | None:
-    """Returns the segment at which retention stops, given a log's segments from its start on. Kafka deletes none after it."""
+    """Returns the segment at which retention stops, given a log's segments from its start on.
+
+    Kafka deletes none after it.
+    """
     for segment in segments:
         log_bytes -= segment.segment_size_bytes
         if log_bytes < limit.size_bytes and now_ms - segment.age_mark_ms <= limit.age_ms:
@@ -25,7 +28,9 @@ def is_in_lineage(segment: RemoteLogSegmentMetadata, lineage: Mapping[int, int])
 
 
 def counted_bytes(segments: Iterable[RemoteLogSegmentMetadata], highest_offset: int) -> int:
-    """Sums up remote segments as the plugin lets Kafka count them: without those that overlap another, or uncopied local ones."""
+    """Sums up remote segments as the plugin lets Kafka count them: without those that overlap
+    another, or uncopied local ones.
+    """
     size_bytes, end_offset = 0, -1
     for segment in segments:
         if end_offset < segment.start_offset and segment.end_offset <= highest_offset:

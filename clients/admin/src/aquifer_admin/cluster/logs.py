@@ -21,9 +21,11 @@ async def describe_logs(
     logs_per_request: int,
     retry: bool = True,
 ) -> list[tuple[int, LogDescription]]:
-    """Sends each query to the broker whose id it is paired with, and returns the answers with the broker ids.
+    """Sends each query to the broker whose id it is paired with, and returns the answers with the
+    broker ids.
 
-    A log is left out if its broker does not host it, is down or fails, or has no log service because it runs without remote storage.
+    A log is left out if its broker does not host it, is down or fails, or has no log service
+    because it runs without remote storage.
     """
     by_broker = defaultdict(list)
     for broker_id, query in queries:

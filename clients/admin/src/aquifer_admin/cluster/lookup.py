@@ -18,7 +18,10 @@ _MAX_CONCURRENT_CALLS = 16
 
 
 def has_broker_nodes(snapshot: Snapshot) -> bool:
-    """Whether a broker node has ever registered. The list of brokers is not enough, because a stateless one leaves it when it stops."""
+    """Whether a broker node has ever registered.
+
+    The list of brokers is not enough, because a stateless one leaves it when it stops.
+    """
     return bool(snapshot.brokers or snapshot.topics or snapshot.removed_broker_epoch)
 
 
@@ -45,7 +48,8 @@ async def find_topic(
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic.
-        InvalidRequestError: only Apache Kafka has the name; or `topic_id` is not its id, or is missing although another cluster uses the name too.
+        InvalidRequestError: only Apache Kafka has the name; or `topic_id` is not its id, or is
+            missing although another cluster uses the name too.
     """
     snapshot = snapshot or await peer.snapshot()
     if all(topic.name != name for topic in snapshot.topics) and await _reported_ids(peer, name):
@@ -56,8 +60,9 @@ async def find_topic(
     if topic_id is None:
         if others := await _other_ids(peer, topic):
             raise InvalidRequestError(
-                f"several topics are called {name!r}: {topic.topic_id} on the broker nodes, and {', '.join(sorted(others))}"
-                f" elsewhere; for the first, add --topic-id={topic.topic_id}"
+                f"several topics are called {name!r}: {topic.topic_id} on the broker nodes, and "
+                f"{', '.join(sorted(others))} elsewhere; for the first, add "
+                f"--topic-id={topic.topic_id}"
             )
     elif topic_id != str(topic.topic_id):
         raise InvalidRequestError(
@@ -68,7 +73,10 @@ async def find_topic(
 
 
 def hidden_topic(snapshot: Snapshot, name: str, topic_id: str | None) -> TopicInfo | None:
-    """Returns the hidden topic with a name and an id. Commands reach one only by its id, because the name may be taken."""
+    """Returns the hidden topic with a name and an id.
+
+    Commands reach one only by its id, because the name may be taken.
+    """
     named = (topic for topic in snapshot.hidden_topics if topic.name == name)
     return next((topic for topic in named if str(topic.topic_id) == topic_id), None)
 
@@ -145,7 +153,10 @@ def partitions_of(topic: TopicInfo, partition: int | None = None) -> list[TopicI
 
 
 async def in_parallel[T](calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Runs calls with bounded concurrency, and returns the results in order. The first failure cancels the rest and is raised unwrapped."""
+    """Runs calls with bounded concurrency, and returns the results in order.
+
+    The first failure cancels the rest and is raised unwrapped.
+    """
     slots = asyncio.Semaphore(_MAX_CONCURRENT_CALLS)
     coroutines = list(calls)
 

@@ -61,7 +61,10 @@ async def read_partitions(
 
 
 async def read_briefly(session: Session) -> Listing:
-    """Reads the partitions that need attention. Only those with a pause, copy lag or a failing task are sure to have a row."""
+    """Reads the partitions that need attention.
+
+    Only those with a pause, copy lag or a failing task are sure to have a row.
+    """
     return await _read_all(session.managers, "", brief=True)
 
 

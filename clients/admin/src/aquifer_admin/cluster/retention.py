@@ -61,7 +61,10 @@ class Retention:
 
     @property
     def can_be_tiered(self) -> bool:
-        """Whether tiering is possible. It is not for a compacted topic that is not coordinated, nor for the metadata topic."""
+        """Whether tiering is possible.
+
+        It is not for a compacted topic that is not coordinated, nor for the metadata topic.
+        """
         is_coordinated = self[DISKLESS_MODE] == "coordinator"
         return (is_coordinated or not self.is_compacted) and STATE_CONFIG not in self.values
 
@@ -116,7 +119,9 @@ class Retention:
         return {key: value for key, value in changes.items() if value != self[key]}
 
     def advice(self, topic: str, *, is_apache_kafka: bool = False) -> str | None:
-        """Returns a line on how to free the topic's disks, or on why tiering cannot; None if tiering frees them already."""
+        """Returns a line on how to free the topic's disks, or on why tiering cannot; None if
+        tiering frees them already.
+        """
         if not self.keeps_all_on_disk:
             return None
         if not self.can_be_tiered:
@@ -162,7 +167,8 @@ async def read_default_properties(
 ) -> dict[str, tuple[str, str | None]]:
     """Returns one broker's valid properties, each with its value and scope.
 
-    The scope of a dynamic config is the broker's id, or empty for all brokers. That of a property in the broker's file is None.
+    The scope of a dynamic config is the broker's id, or empty for all brokers. That of a property
+    in the broker's file is None.
     """
     properties: dict[str, tuple[str, str | None]] = {}
     scopes = [""]

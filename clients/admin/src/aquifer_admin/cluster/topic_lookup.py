@@ -79,6 +79,9 @@ async def _stored_partitions(session: Session, name: str) -> list[TopicIdPartiti
     try:
         stored = await stored_segments_of(session, name)
     except AquiferError as error:
-        text = f"there is no topic {name!r} in metadata, and searching the store for an Apache Kafka topic failed: {error.message}"
+        text = (
+            f"there is no topic {name!r} in metadata, and searching the store for an Apache Kafka "
+            f"topic failed: {error.message}"
+        )
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
     return [segment.topic_id_partition for segment in stored]

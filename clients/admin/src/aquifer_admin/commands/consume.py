@@ -122,7 +122,9 @@ async def consume(
 async def _copy(
     reader: Reader, printer: RecordPrinter, commits: Commits, count: int | None, total: int | None
 ) -> None:
-    """Prints and commits records. The progress bar counts records, of which `total`, the number of offsets, is an upper bound."""
+    """Prints and commits records. The progress bar counts records, of which `total`, the number of
+    offsets, is an upper bound.
+    """
     with progress_by_count() as progress:
         if not printer.is_file:
             progress.stop()

@@ -122,7 +122,9 @@ async def cost(
         ),
     ] = None,
 ) -> Report:
-    """Estimate what each topic costs a month, and what it would cost as another kind. The exit code is 1 if a broker is not counted."""
+    """Estimate what each topic costs a month, and what it would cost as another kind. The exit code
+    is 1 if a broker is not counted.
+    """
     try:
         prices = load_prices(price_file)
     except InvalidRequestError as error:

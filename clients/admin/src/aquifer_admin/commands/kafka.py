@@ -38,14 +38,19 @@ _TOPIC = (
     TOPIC_ID,
 )
 # Stored by 0.3.0: imported segments without a record of which plugin wrote them.
-_UNCHECKED = "The unchecked segments were imported without a record of their plugin; `aquifer scrub TOPIC --shallow` counts the other plugin's among them."
+_UNCHECKED = (
+    "The unchecked segments were imported without a record of their plugin; "
+    "`aquifer scrub TOPIC --shallow` counts the other plugin's among them."
+)
 
 
 @command(app, "check", asks_kafka=True)
 async def check(session: Session) -> Report:
-    """Name what is missing or harmful for tiering in a running cluster's settings, with the line to add.
+    """Name what is missing or harmful for tiering in a running cluster's settings, with the line to
+    add.
 
-    Needs --bootstrap, and a user who may describe the configs of the cluster and its topics. Exits with 1 if tiering cannot work.
+    Needs --bootstrap, and a user who may describe the configs of the cluster and its topics. Exits
+    with 1 if tiering cannot work.
     """
     checked = await check_kafka(session)
     cluster, ok = checked.cluster, not any(finding.is_error for finding in checked.findings)
@@ -105,7 +110,8 @@ async def forget(
 ) -> Report:
     """Stop expecting reports from a broker or cluster that is gone for good. No segment is deleted.
 
-    The topics of a forgotten cluster go to the next cluster that reports their ids. With --bootstrap, a running broker that would lose tiered records is not forgotten.
+    The topics of a forgotten cluster go to the next cluster that reports their ids. With
+    --bootstrap, a running broker that would lose tiered records is not forgotten.
     """
     warning = await forgetting_warning(session, cluster_id, broker_id)
     answer = await session.metadata.forget_kafka_brokers(cluster_id=cluster_id, broker_id=broker_id)

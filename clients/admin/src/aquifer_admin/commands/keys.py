@@ -65,14 +65,19 @@ async def rewrap(
     session: Session,
     key: Annotated[str, typer.Argument(metavar="KEY", help="Id of the key to retire.")],
 ) -> Report:
-    """Rewrap every segment, WAL file and mirror object that needs KEY with the active key, including segments in the trash or unknown to metadata."""
+    """Rewrap every segment, WAL file and mirror object that needs KEY with the active key,
+    including segments in the trash or unknown to metadata.
+    """
     with stages() as progress:
         outcomes, files, mirrored = await rewrap_key(session, key, progress)
     trashed = await rewrap_trash(session, key)
     report = rewrapped_report(outcomes)
     logins, notices = await read_link_keys(session)
     notices += (
-        f"The login of link {name} still needs the key; run `aquifer link alter {shell_arguments(name, options='--command-config FILE')}`."
+        (
+            f"The login of link {name} still needs the key; run `aquifer link alter "
+            f"{shell_arguments(name, options='--command-config FILE')}`."
+        )
         for name, key_id in logins.items()
         if key_id == key
     )

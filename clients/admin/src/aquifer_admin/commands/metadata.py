@@ -76,16 +76,26 @@ _UNUSED = (
 )
 _UNUSED_CAPTION = "What has not arrived may still do so; see docs/operate/lost-region.md."
 _STALE = (TOPIC, PARTITION, Column(key="stale_files", header="WAL FILES", wraps=True))
-_STALE_CAPTION = "Their brokers appear to have failed before the commit, and they would undo later writes of their keys. To append them anyway, repeat with --keep-stale before you start a broker."
+_STALE_CAPTION = (
+    "Their brokers appear to have failed before the commit, and they would undo later writes of "
+    "their keys. To append them anyway, repeat with --keep-stale before you start a broker."
+)
 _OVERTAKEN = (
     TOPIC,
     PARTITION,
     Column(key="overtaken", header="OFFSETS", wraps=True),
     Column(key="overwriting", header="UNDO LATER WRITES", wraps=True, bad=bool),
 )
-_OVERTAKEN_CAPTION = "They follow records that were written later, and may never have been acknowledged. They may also be those of a gap, which consumers get twice if its segment returns after brokers have run. Where they undo later writes, read them, and write or erase those keys again."
+_OVERTAKEN_CAPTION = (
+    "They follow records that were written later, and may never have been acknowledged. They may "
+    "also be those of a gap, which consumers get twice if its segment returns after brokers have "
+    "run. Where they undo later writes, read them, and write or erase those keys again."
+)
 _DAMAGE = (ERROR,)
-_DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or go on and accept the loss with `aquifer scrub --accept-loss TOPIC`."
+_DAMAGE_CAPTION = (
+    "Restore the objects and repeat before you start a broker, or go on and accept the loss with "
+    "`aquifer scrub --accept-loss TOPIC`."
+)
 _CLUSTER = (
     Column(key="cluster_id", header="CLUSTER ID"),
     Column(key="source", header="SETTINGS FROM"),
@@ -147,12 +157,14 @@ async def rebuild(
         ),
     ] = False,
 ) -> Report:
-    """Restore a lost or outdated database from the object store: segments, topics, settings, group offsets and the journal.
+    """Restore a lost or outdated database from the object store: segments, topics, settings, group
+    offsets and the journal.
 
-    Stop brokers and managers first; while brokers are running, only segments are added. Expiration stays paused until
-    `aquifer metadata confirm`. May be repeated. Exit code 1 if an object is corrupt, a segment is rejected or lacks its data, or a coordinated
-    partition has a gap; the rest is restored.
-    Refused while the cluster runs on another database; other clusters' topics are left alone. A cluster that used the metadata topic continues on PostgreSQL.
+    Stop brokers and managers first; while brokers are running, only segments are added. Expiration
+    stays paused until `aquifer metadata confirm`. May be repeated. Exit code 1 if an object is
+    corrupt, a segment is rejected or lacks its data, or a coordinated partition has a gap; the rest
+    is restored. Refused while the cluster runs on another database; other clusters' topics are left
+    alone. A cluster that used the metadata topic continues on PostgreSQL.
     """
     clients = Clients.of(session)
     with stages() as progress:
@@ -181,7 +193,10 @@ async def confirm(
         bool,
         typer.Option(
             "--give-up-late-files",
-            help="With --apply, also let the WAL files go that have arrived after the rebuild, with the records that only they have.",
+            help=(
+                "With --apply, also let the WAL files go that have arrived after the rebuild, "
+                "with the records that only they have."
+            ),
         ),
     ] = False,
     yes: YesOption = False,
@@ -206,7 +221,10 @@ async def confirm(
     elif write:
         summary = f"Expiration resumed for {len(resumed)} of {len(paused)} topics."
     else:
-        summary = "Expiration is still paused. Correct retention with `aquifer topics alter TOPIC --set retention.ms=DURATION`, then repeat with --apply."
+        summary = (
+            "Expiration is still paused. Correct retention with "
+            "`aquifer topics alter TOPIC --set retention.ms=DURATION`, then repeat with --apply."
+        )
         if found.frees_wal_files:
             summary += (
                 " That also frees the WAL files and mirror objects that the rebuild has used."
@@ -290,15 +308,30 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
 
 def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
     if restore is None:
-        return "Segments only. Topics are restored when no broker is running and neither --topic nor --segments-only is given."
+        return (
+            "Segments only. Topics are restored when no broker is running and neither --topic nor "
+            "--segments-only is given."
+        )
     if not (restore.result.brokers or restore.options.restores_journal):
         return "No broker is known. To recover topics from broker disks, name every broker with --broker."
     if not applied:
-        return "Check that BROKERS lists every broker that has a disk (override with --broker), then repeat with --apply."
+        return (
+            "Check that BROKERS lists every broker that has a disk (override with --broker), then "
+            "repeat with --apply."
+        )
     services = "managers, the coordinators" if restore.options.restores_journal else "managers"
     brokers = "all of these brokers" if restore.result.brokers else "the brokers"
-    trash = " A topic that was restored from the trash after the manifest is there again; repeat `aquifer trash restore TOPIC`."
-    return f"Start the {services} and {brokers}. Groups resume at the manifest's offsets, and repeat any later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`; the bucket has no SCRAM users, so create any missing ones again.{trash if restore.result.trashed_topics else ''}"
+    trash = (
+        " A topic that was restored from the trash after the manifest is there again; repeat "
+        "`aquifer trash restore TOPIC`."
+    )
+    return (
+        f"Start the {services} and {brokers}. Groups resume at the manifest's offsets, and repeat "
+        "any later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs "
+        "and SCRAM users are suspended until `aquifer access confirm --apply`; the bucket has no "
+        "SCRAM users, so create any missing ones "
+        f"again.{trash if restore.result.trashed_topics else ''}"
+    )
 
 
 def _cluster_row(restore: ClusterRestore) -> Document:

@@ -59,7 +59,9 @@ async def pause(
     topic_id: TopicIdOption = None,
     reason: Annotated[str, typer.Option("--reason", help="Reason to record with the pause.")] = "",
 ) -> Report:
-    """Pause copying and expiration on all managers until resumed. The exit code is 1 unless the pause survives restarts."""
+    """Pause copying and expiration on all managers until resumed. The exit code is 1 unless the
+    pause survives restarts.
+    """
     switched = await pause_tasks(
         session, topic, partition, topic_id, paused_by=_who(), reason=reason
     )

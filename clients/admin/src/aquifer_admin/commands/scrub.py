@@ -68,7 +68,10 @@ async def scrub(
         bool,
         typer.Option(
             "--accept-loss",
-            help="Heal, then give up the records that stay lost: delete the rest of their segments, and let consumers skip them.",
+            help=(
+                "Heal, then give up the records that stay lost: delete the rest of their "
+                "segments, and let consumers skip them."
+            ),
         ),
     ] = False,
     shallow: Annotated[
@@ -77,7 +80,10 @@ async def scrub(
     topic_id: Annotated[
         str | None,
         typer.Option(
-            help="Selects the topic when several have its name, or one in the trash. An erased topic also needs PARTITION."
+            help=(
+                "Selects the topic when several have its name, or one in the trash. An erased "
+                "topic also needs PARTITION."
+            )
         ),
     ] = None,
     run_timeout: Annotated[
@@ -88,7 +94,8 @@ async def scrub(
     ] = _RUN_TIMEOUT_S,
     yes: YesOption = False,
 ) -> Report:
-    """Audit a topic's offsets, and find missing, extra and corrupt segments, and damage to WAL files and the journal's mirror.
+    """Audit a topic's offsets, and find missing, extra and corrupt segments, and damage to WAL
+    files and the journal's mirror.
 
     Read-only without --heal or --accept-loss. Exits with 1 if problems remain.
     """

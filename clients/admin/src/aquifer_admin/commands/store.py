@@ -86,7 +86,8 @@ def _adopted(adoption: Adoption) -> str:
 async def share(session: Session) -> Report:
     """Let an empty database start a new cluster in a bucket and key prefix that hold another one.
 
-    If it replaces a lost database, run `aquifer metadata rebuild` instead: the new cluster has none of the old one's topics.
+    If it replaces a lost database, run `aquifer metadata rebuild` instead: the new cluster has none
+    of the old one's topics.
     """
     owner = await share_store(session.metadata)
     result = (
@@ -110,7 +111,9 @@ async def waive(
     ] = False,
     yes: YesOption = False,
 ) -> Report:
-    """Let storage services without a key ring, server-side encryption or a metadata service change a store that has had it."""
+    """Let storage services without a key ring, server-side encryption or a metadata service change
+    a store that has had it.
+    """
     effect = _WITHOUT[safeguard]
     if safeguard is Safeguard.KEY_RING and not force:
         await require_nothing_encrypted(session)

@@ -180,7 +180,10 @@ async def create(
         typer.Option(
             "--kind",
             metavar="KIND",
-            help="coordinated, tiered, classic or leader-based. Default: coordinated if all brokers are stateless, or else classic.",
+            help=(
+                "coordinated, tiered, classic or leader-based. Default: coordinated if all "
+                "brokers are stateless, or else classic."
+            ),
         ),
     ] = None,
     partitions: Annotated[
@@ -337,7 +340,9 @@ async def alter(
     validate_only: CheckOnly = False,
     yes: YesOption = False,
 ) -> Report:
-    """Change settings of topics, or add partitions. If that deletes records now, it asks first; without a terminal it warns."""
+    """Change settings of topics, or add partitions. If that deletes records now, it asks first;
+    without a terminal it warns.
+    """
     changes = [
         *_changes(ConfigOperation.SET, assign),
         *_changes(ConfigOperation.APPEND, append),

@@ -45,7 +45,9 @@ async def commit(
     topic: OnlyTopic = "",
     partition: OnlyPartition = None,
 ) -> Report:
-    """Reveal the records of a producer's hanging transaction, if its other partitions show it as committed. It cannot be undone."""
+    """Reveal the records of a producer's hanging transaction, if its other partitions show it as
+    committed. It cannot be undone.
+    """
     return await _end(session, producer_id, topic, partition, commit=True)
 
 

@@ -78,7 +78,9 @@ _REPLACE: Final = "Delete a newer topic that has taken the name."
 
 @command(app, "list")
 async def list_trash(session: Session, topic: AnyTopic = None) -> Report:
-    """Show what was deleted, when and why, and until when it can be restored. With TOPIC, show each partition's offsets."""
+    """Show what was deleted, when and why, and until when it can be restored. With TOPIC, show each
+    partition's offsets.
+    """
     await session.metadata.snapshot()  # refuses a read replica
     trash = await read_trash(session, topic or "")
     segments = trash.segments if topic else trash.segments_by_topic
@@ -129,8 +131,9 @@ async def restore(
     idle = await deleted_topic.check_groups(session, snapshot, topic) if has_namesake else []
     report = await _restore_topic(session, snapshot, deleted, replace=replace)
     notice = (
-        f"{counted(len(idle), 'group')} without members, such as {shortened(min(idle, default=''))!r}, had offsets in the replaced topic."
-        " Restart any consumer that assigns its own partitions, or it goes on at its position there."
+        f"{counted(len(idle), 'group')} without members, such as "
+        f"{shortened(min(idle, default=''))!r}, had offsets in the replaced topic. Restart any "
+        "consumer that assigns its own partitions, or it goes on at its position there."
     )
     return with_notices(report, [notice] if idle else [])
 
@@ -150,7 +153,8 @@ async def empty(
     if (topic or topic_id) and not (is_listed or is_owed or unfinished or late):
         named = filter(None, [topic and f"the name {topic!r}", topic_id and f"the id {topic_id}"])
         raise RemoteResourceNotFoundError(
-            f"nothing of this cluster in the trash has {' and '.join(named)}, so nothing was erased; see `aquifer trash list`"
+            f"nothing of this cluster in the trash has {' and '.join(named)}, so nothing was "
+            "erased; see `aquifer trash list`"
         )
     if is_listed and not yes:
         records = counted(sum(row.offsets for row in chosen.segments), "deleted record")
@@ -178,8 +182,8 @@ async def empty(
     kept = await kept_by_store(session) if texts else None
     if spared := set(chosen.topics).difference(topics):
         errors.append(
-            f"{counted(len(spared), 'topic')}, such as {min(each.topic for each in spared)}, had been restored since the listing,"
-            " and stayed whole; see `aquifer trash list`"
+            f"{counted(len(spared), 'topic')}, such as {min(each.topic for each in spared)}, had "
+            "been restored since the listing, and stayed whole; see `aquifer trash list`"
         )
     if not texts and not errors:
         texts.append("The trash is empty.")
@@ -227,7 +231,9 @@ def _failed(report: Report, topic: str, causes: list[str]) -> Report:
 
 
 async def _checked(session: Session, report: Report, topic: str, topic_id: str) -> Report:
-    """Adds the audit of a restored topic. A partition without a leader cannot be audited, and its records count as missing."""
+    """Adds the audit of a restored topic. A partition without a leader cannot be audited, and its
+    records count as missing.
+    """
     findings, waiting = await deleted_topic.audit_once_served(session, topic, topic_id)
     causes = []
     if waiting:
@@ -268,10 +274,15 @@ async def _restore_records(
     if not rows:
         return report
     if done.kafka_cluster_id:
-        notice = f"Read replicas of Apache Kafka cluster {done.kafka_cluster_id} serve {new_name}, unless Kafka tiers a topic of that name."
+        notice = (
+            f"Read replicas of Apache Kafka cluster {done.kafka_cluster_id} serve {new_name}, "
+            "unless Kafka tiers a topic of that name."
+        )
         return with_notices(report, [notice])
     notice = (
-        f"{new_name} keeps its records until you run `aquifer topics delete {shell_arguments(new_name)}`. Its expiration is paused; for a retention,"
-        f" set one and run `aquifer metadata confirm --topic={shell_word(new_name)} --apply`."
+        f"{new_name} keeps its records until you run "
+        f"`aquifer topics delete {shell_arguments(new_name)}`. Its expiration is paused; for a "
+        "retention, set one and run "
+        f"`aquifer metadata confirm --topic={shell_word(new_name)} --apply`."
     )
     return await _checked(session, with_notices(report, [notice]), new_name, done.topic_id)

@@ -91,10 +91,13 @@ class PartitionExtents(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicExtents:
-    """Where one topic's records are. A total counts the partitions where it is known, and is None if there are none.
+    """Where one topic's records are.
+
+    A total counts the partitions where it is known, and is None if there are none.
 
     Attributes:
-        cluster, layout: its cluster, and its leaders and replicas. None for a topic of Apache Kafka of which only the segments are visible.
+        cluster, layout: its cluster, and its leaders and replicas. None for a topic of Apache Kafka
+            of which only the segments are visible.
         partitions: by number.
         retention: Kafka's defaults for a topic of Apache Kafka whose settings are unknown.
     """
@@ -252,7 +255,10 @@ def combine(
     brokers: Sequence[BrokerUsage],
     defaults: Mapping[str, Any],
 ) -> Extents:
-    """Joins the answers for some topics of the broker nodes, and for all of Apache Kafka. Any other topic with segments counts as Kafka's."""
+    """Joins the answers for some topics of the broker nodes, and for all of Apache Kafka.
+
+    Any other topic with segments counts as Kafka's.
+    """
     segments: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
     for row in remote:
         where = row.partition
@@ -304,7 +310,9 @@ def _topic(
     remote: Mapping[int, RemoteUsage] | None,
     logs: Sequence[Mapping[int, LogUsage]],
 ) -> TopicExtents:
-    """Joins a topic's sizes. `logs` has the usage of each partition by broker, and `remote` is None if the segments are unknown."""
+    """Joins a topic's sizes. `logs` has the usage of each partition by broker, and `remote` is None
+    if the segments are unknown.
+    """
     has_wal, partitions = may_have_placeholders(topic.configs), []
     for info, usage in zip(topic.partitions, logs, strict=True):
         tiered = None if remote is None else remote.get(info.partition, _NO_SEGMENTS)
@@ -376,7 +384,10 @@ def _partition(
 
 
 def _untiered_bytes(log: LogUsage, tiered_end: int) -> int:
-    """Estimates the bytes that are in no segment. A broker learns of copies late, above all after a restart, so those are taken off in proportion."""
+    """Estimates the bytes that are in no segment.
+
+    A broker learns of copies late, above all after a restart, so those are taken off in proportion.
+    """
     first = max(log.highest_remote_offset + 1, log.local_log_start_offset)
     if tiered_end <= first:
         return log.local_only_bytes

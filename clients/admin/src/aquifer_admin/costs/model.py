@@ -30,7 +30,9 @@ DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, seg
 """The broker's defaults, for when no broker reports its own."""
 
 _USUAL_REPLICAS: Final = 3
-"""The usual replication factor, and the number of zones and brokers assumed of an Apache Kafka cluster that was not asked."""
+"""The usual replication factor, and the number of zones and brokers assumed of an Apache Kafka
+cluster that was not asked.
+"""
 _MAX_NAMED: Final = 3
 _PLACEHOLDER_BYTES: Final = 112
 _PART_BYTES: Final = 32 << 20
@@ -188,7 +190,8 @@ def estimate_costs(
     loads = [load for load in loads if only is None or load.topic.name in only]
     estimates = [(load, cluster.estimate(load, writers)) for load in loads]
     estimates.sort(key=lambda pair: -pair[1].current.total_cost)
-    # For the total with every eligible topic diskless: the classic ones would share WAL files with those that already are.
+    # For the total with every eligible topic diskless: the classic ones would share WAL files with
+    # those that already are.
     joining = [
         load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
     ]
@@ -365,18 +368,21 @@ class _Cluster:
             puts_per_s = self.limits.puts_per_second
             cost = self._prices.of_requests(puts=puts_per_s * MONTH_S, gets=0)
             texts.append(
-                f"Diskless writes are spread over {writers} broker(s), counting each worker of a unit (--brokers)."
-                f" Each uploads up to {puts_per_s:g} partly filled WAL files a second, for {cost:,.2f} {self._prices.currency} a month."
+                f"Diskless writes are spread over {writers} broker(s), counting each worker of a "
+                f"unit (--brokers). Each uploads up to {puts_per_s:g} partly filled WAL files a "
+                f"second, for {cost:,.2f} {self._prices.currency} a month."
             )
             if self._has_free_requests:
                 cost = self._prices.of_requests(puts=self._puts_per_s * MONTH_S, gets=0)
                 texts.append(
-                    "That is the rate for a store that bills requests. These brokers are set up for free ones, and upload"
-                    f" {self._puts_per_s:,.1f} files a second now, which would cost {cost:,.2f} {self._prices.currency} a month."
+                    "That is the rate for a store that bills requests. These brokers are set up "
+                    f"for free ones, and upload {self._puts_per_s:,.1f} files a second now, which "
+                    f"would cost {cost:,.2f} {self._prices.currency} a month."
                 )
             elif self._puts_per_s > writers * puts_per_s and not self._assumptions.brokers:
                 texts.append(
-                    f"In the last minutes they uploaded {self._puts_per_s:,.1f} files a second in all, so that rate is used."
+                    f"In the last minutes they uploaded {self._puts_per_s:,.1f} files a second in "
+                    "all, so that rate is used."
                 )
         if unasked := [load.topic for load in loads if not load.topic.has_settings]:
             is_assumed = any(topic.layout is None for topic in unasked)
@@ -417,7 +423,10 @@ class _Cluster:
         return _ASSUMED_BROKERS
 
     def _storage_shares(self, cluster: ClusterView | None, zones: int) -> dict[int, float]:
-        """The `crossing_share` of each live broker. The id -1 stands for all if they need not or cannot be told apart."""
+        """The `crossing_share` of each live broker.
+
+        The id -1 stands for all if they need not or cannot be told apart.
+        """
         if self._storage_zones is None or self._assumptions.zones is not None:
             return {-1: 0}
         shares = {}

@@ -68,7 +68,10 @@ class WriteRate:
 def write_rate(
     topic: TopicExtents, now_ms: int, measured: Rate | None = None
 ) -> WriteRate | NoEstimate:
-    """An empty topic has the rate 0. Any other needs a partition whose records reach back far enough, or a measured rate."""
+    """An empty topic has the rate 0.
+
+    Any other needs a partition whose records reach back far enough, or a measured rate.
+    """
     if topic.why_segments_unknown:
         return NoEstimate.SEGMENTS_UNKNOWN
     if topic.disk_bytes is None and not topic.remote_bytes:
@@ -99,7 +102,10 @@ def write_rate(
 
 
 def wal_puts_per_s(brokers: Iterable[RecentTraffic]) -> float:
-    """Returns the rate of WAL uploads of all brokers in the last five minutes. A period that has not ended is left out."""
+    """Returns the rate of WAL uploads of all brokers in the last five minutes.
+
+    A period that has not ended is left out.
+    """
     total = 0.0
     for traffic in brokers:
         if not traffic.periods:
@@ -130,6 +136,9 @@ def _from_measured(topic: TopicExtents, measured: Rate) -> WriteRate:
 
 
 def _needed_ms(partition: PartitionExtents) -> int:
-    """Returns the shortest window that gives a rate. Once retention deletes the oldest records, waiting does not lengthen the window."""
+    """Returns the shortest window that gives a rate.
+
+    Once retention deletes the oldest records, waiting does not lengthen the window.
+    """
     visible = partition.disk if partition.segments is None and partition.disk else partition
     return _SHORTEST_WINDOW_MS if visible.start_offset else RELIABLE_WINDOW_MS

@@ -10,11 +10,14 @@ HORIZON_S: Final = 365 * 86_400
 
 
 def projected_bytes(rate: WriteRate, limit: Limit, segment: Limit | None = None) -> float:
-    """Returns the size of one replica of all partitions once they have filled `limit`. An idle partition stays as it is, if the limit allows.
+    """Returns the size of one replica of all partitions once they have filled `limit`.
+
+    An idle partition stays as it is, if the limit allows.
 
     Args:
-        segment: when segments roll, for a log on disk. It is deleted in whole segments, so on average it holds half
-            of one more. In the bucket, the active segment that is missing makes up for that.
+        segment: when segments roll, for a log on disk. It is deleted in whole segments, so on
+            average it holds half of one more. In the bucket, the active segment that is missing
+            makes up for that.
     """
     total = 0.0
     for bytes_per_s, retained_bytes in rate.partitions:

@@ -24,7 +24,10 @@ class TrashCost:
 async def read_trash_costs(
     session: Session, prices: Prices, only: Collection[str] | None = None
 ) -> list[TrashCost] | None:
-    """Prices the trash by topic name, the largest first. Returns None if it cannot be read, which leaves the other costs valid."""
+    """Prices the trash by topic name, the largest first.
+
+    Returns None if it cannot be read, which leaves the other costs valid.
+    """
     try:
         trash = await read_trash(session)
     except AquiferError:

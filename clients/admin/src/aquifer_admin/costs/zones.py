@@ -7,7 +7,8 @@ def crossing_share(storage_zones: Sequence[str], *, rack: str, preferred: str, z
     """Returns the share of a broker's storage traffic that leaves its zone.
 
     Args:
-        storage_zones: of each working replica. A replica or broker without a zone is equally likely to be in any of `zones`.
+        storage_zones: of each working replica. A replica or broker without a zone is equally likely
+            to be in any of `zones`.
         rack: where the broker is.
         preferred: the zone whose replicas it uses if there are any. Otherwise it uses all equally.
     """

@@ -24,7 +24,10 @@ _PROCESS_ROLES: Final = settings.PROCESS_ROLES | {"kafka": Role.BROKER}
 
 
 def common_name(part: str) -> str:
-    """The name in a part's certificates. Identities also match a certificate's hosts, so it has a slash, which no host has."""
+    """The name in a part's certificates.
+
+    Identities also match a certificate's hosts, so it has a slash, which no host has.
+    """
     return f"aquifer/{part}"
 
 
@@ -53,7 +56,8 @@ class Authority:
         ca = kept_text(folder / CA_KEY, certificates.create_ca)
         if not certificates.is_issued_by(ca, ca):
             raise InvalidConfigurationError(
-                f"{folder / CA_KEY} does not hold the key and certificate of a CA that this command has written; restore it"
+                f"{folder / CA_KEY} does not hold the key and certificate of a CA that this "
+                "command has written; restore it"
             )
         if certificates.expiry(ca) < datetime.now(UTC):
             raise InvalidConfigurationError(

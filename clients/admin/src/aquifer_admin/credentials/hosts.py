@@ -99,7 +99,9 @@ class Host:
         return f"{name}:{port or self.port}" if port or self.port else name
 
     def listen_address(self, port: int | None = None) -> str:
-        """Where it listens. Beyond loopback that is every interface, because a host's public name or address is often not one of its own."""
+        """Where it listens. Beyond loopback that is every interface, because a host's public name
+        or address is often not one of its own.
+        """
         if self.name == "localhost" or (self.ip and self.ip.is_loopback):
             return self.address(port)
         return f"{'[::]' if ':' in self.name else '0.0.0.0'}:{port or self.port}"
@@ -136,7 +138,9 @@ class Hosts:
         return cls(by_part)
 
     def changed(self, added: Hosts, removed: Iterable[str]) -> Hosts:
-        """Returns these hosts without the removed names, and then with the added hosts. One that is added again gets its new port.
+        """Returns these hosts without the removed names, and then with the added hosts.
+
+        One that is added again gets its new port.
 
         Raises:
             UsageError: a removed name is unknown, or the result is not a cluster.

@@ -99,7 +99,10 @@ def _audited(apache: Apache) -> dict[tuple[str, int], tuple[bool, ApacheLog]]:
 
 
 def _holes(is_asked: bool, log: ApacheLog, runs: Sequence[int]) -> list[range]:
-    """Returns the tiered offsets that no segment has. `runs` holds triples of leader epoch, start offset and end offset."""
+    """Returns the tiered offsets that no segment has.
+
+    `runs` holds triples of leader epoch, start offset and end offset.
+    """
     assert log.offsets is not None
     starts, ends = runs[1::3], runs[2::3]
     segments = list(map(range, starts, ends, strict=True))
@@ -140,7 +143,10 @@ def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> F
     if manager != OUR_METADATA_MANAGER:
         cause = f"{name} does not use Aquifer's metadata manager"
         if has_reported:
-            remedy = f"if its segment metadata was exported, as in deploy/kafka/README.md, run `aquifer kafka forget {shell_arguments(cluster.cluster_id)}`"
+            remedy = (
+                "if its segment metadata was exported, as in deploy/kafka/README.md, run "
+                f"`aquifer kafka forget {shell_arguments(cluster.cluster_id)}`"
+            )
     finding = FindingCode.PLUGIN_SILENT.found(
         name, f"{cause}, so its lag and failing copies are unknown", remedy
     )
@@ -149,7 +155,10 @@ def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> F
         and cluster.brokers_on_service
         and any(topic.is_tiered and broker_id in topic.replicas for topic in cluster.topics)
     ):
-        remedy = f"if its tiering is off, it gives up tiered records as soon as it leads; {_CHECK} as a user who may describe its configs"
+        remedy = (
+            f"if its tiering is off, it gives up tiered records as soon as it leads; {_CHECK} as "
+            "a user who may describe its configs"
+        )
         return replace(finding, remedy=remedy)
     return finding if has_reported else replace(finding, severity=Severity.WARNING)
 
@@ -165,13 +174,22 @@ def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
     for topic in cluster.topics:
         if topic.is_left:
             options = f"--topic-id={shell_word(topic.topic_id)} --heal --bootstrap HOST:PORT"
-            cause = f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {topic.name}, but it still has segments"
+            cause = (
+                f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {topic.name}, "
+                "but it still has segments"
+            )
             when = ""
             if topic.is_restored:
-                cause = f"topic {topic.name} was restored from the trash for read replicas, and its segments never expire"
+                cause = (
+                    f"topic {topic.name} was restored from the trash for read replicas, and its "
+                    "segments never expire"
+                )
                 when = "once they are read, "
                 if any(each.name == topic.name and not each.is_left for each in cluster.topics):
-                    cause = f"read replicas serve Apache Kafka's topic {topic.name} in place of the one that was restored from the trash"
+                    cause = (
+                        f"read replicas serve Apache Kafka's topic {topic.name} in place of the "
+                        "one that was restored from the trash"
+                    )
                     when = "to restore its segments again under another name, first "
             yield FindingCode.SEGMENTS_LEFT.found(
                 topic.name,

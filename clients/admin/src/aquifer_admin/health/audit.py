@@ -25,7 +25,10 @@ _SKIPPED: Final = "audit: offsets are not checked"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Audit:
-    """The result of an audit of offsets, as in `GetAuditReportResponse`. `partitions` and `age_ms` are None if there was no audit."""
+    """The result of an audit of offsets, as in `GetAuditReportResponse`.
+
+    `partitions` and `age_ms` are None if there was no audit.
+    """
 
     findings: Sequence[Finding] = ()
     gaps: Sequence[Gap] = ()
@@ -84,7 +87,11 @@ def audit_hidden(snapshot: Snapshot, only: TopicInfo | None = None) -> Audit:
 
 
 async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
-    """Audits offsets from the database alone. Missing ones are errors in coordinated partitions, and warnings in others, whose brokers may have the records."""
+    """Audits offsets from the database alone.
+
+    Missing ones are errors in coordinated partitions, and warnings in others, whose brokers may
+    have the records.
+    """
     gaps, found = gaps_by_partition(await peer.snapshot()), list[Finding]()
     pages = await peer.list_stored_offsets.within(_LISTING_S)(topic=topic)
     for partition in (stored for page in pages for stored in page.partitions):

@@ -1,4 +1,6 @@
-"""Asks the serving brokers about their clients: producers that fall behind, and what keeps clients from signing in or reading."""
+"""Asks the serving brokers about their clients: producers that fall behind, and what keeps clients
+from signing in or reading.
+"""
 
 import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -100,7 +102,10 @@ def _describe_waiting(producer: pb.ProducerBehind, broker_id: int) -> Finding:
         remedy += " `aquifer store check` shows the time of a PUT."
     else:
         cost = DEFAULT_PRICES.of_requests(puts=puts_per_s * MONTH_S, gets=0)
-        cause += f" Each needs a WAL upload, which comes to {cost:,.0f} {DEFAULT_PRICES.currency} a month at a cloud's list price."
+        cause += (
+            f" Each needs a WAL upload, which comes to {cost:,.0f} {DEFAULT_PRICES.currency} a "
+            "month at a cloud's list price."
+        )
         remedy += f" If the store's requests are free, set {_USUAL}={FREE_PUTS_PER_S} on the brokers instead."
     if producer.broker_setting:
         remedy += f" {producer.broker_setting} limits the broker to {producer.puts_per_second:g} uploads a second."

@@ -42,7 +42,11 @@ class CoordinatorState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardState:
-    """One shard of the journal. `mirrored_sequence` is None if the bucket cannot be read. `load` and the rate are those of the last minute."""
+    """One shard of the journal.
+
+    `mirrored_sequence` is None if the bucket cannot be read. `load` and the rate are those of the
+    last minute.
+    """
 
     shard: int
     owner: str | None
@@ -172,7 +176,10 @@ def _note(coordinators: int, shards: Sequence[ShardState]) -> str:
     if not shards or coordinators <= len(shards):
         return ""
     if coordinators < SHARDING_COORDINATORS and all(row.load < BUSY_LOAD for row in shards):
-        return "The standby takes no load. New partitions get further shards once a third coordinator runs, or this shard is busy."
+        return (
+            "The standby takes no load. New partitions get further shards once a third "
+            "coordinator runs, or this shard is busy."
+        )
     return (
         "Existing partitions keep their shard, so a standby takes none of their load."
         " New topics and added partitions get a shard for each coordinator."
@@ -228,7 +235,10 @@ def _of_coordinator(row: CoordinatorState, impediment: str) -> Iterator[Finding]
             name, f"the standby {name} is {row.state}", "start it, or check its log"
         )
     elif impediment:
-        remedy = "it leaves the lease to any other. If storage and its store are up, check `AQUIFER_COORDINATOR_STORAGE__ENDPOINTS` and the coordinator's log"
+        remedy = (
+            "it leaves the lease to any other. If storage and its store are up, check "
+            "`AQUIFER_COORDINATOR_STORAGE__ENDPOINTS` and the coordinator's log"
+        )
         yield FindingCode.COORDINATOR_IMPAIRED.found(
             name, f"the {row.role} {name} is impaired: {impediment}", remedy
         )

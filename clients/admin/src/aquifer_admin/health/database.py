@@ -25,7 +25,9 @@ _OVERDUE_S = 30.0
 async def check_database(
     session: Session, snapshot: Snapshot
 ) -> tuple[list[Finding], Durability | None]:
-    """Checks the database through every replica of the metadata service. Returns the findings, and the weakest durability that one reports.
+    """Checks the database through every replica of the metadata service.
+
+    Returns the findings, and the weakest durability that one reports.
 
     Raises:
         AquiferError: no replica responds.
@@ -58,7 +60,10 @@ async def check_database(
         found.append(
             FindingCode.MANIFEST_OVERDUE.found(
                 "cluster manifest",
-                "the bucket lacks changes that have taken effect, so deletions and other requests that wait for it fail",
+                (
+                    "the bucket lacks changes that have taken effect, so deletions and other "
+                    "requests that wait for it fail"
+                ),
                 "start a storage service, or look for the loop `awaited manifests` in its log",
             )
         )
@@ -77,13 +82,18 @@ async def check_database(
 
 
 async def lost_segment_findings(session: Session) -> list[Finding]:
-    """Reports a database without segments beside a bucket with Apache Kafka's, which has no cluster manifest to reveal that."""
+    """Reports a database without segments beside a bucket with Apache Kafka's, which has no cluster
+    manifest to reveal that.
+    """
     if not (await session.metadata.sample_segments()).segments:
         own = (await session.metadata.describe_owner()).cluster_id
         async with session.storage.list_stored_segments.within(_LISTING_S).open() as listing:
             first = await anext(listing, None)
         if first is not None and first.external and first.cluster_id != own:
-            cause = "database: it has no segments, but the bucket has some that Apache Kafka tiered with another database"
+            cause = (
+                "database: it has no segments, but the bucket has some that Apache Kafka tiered "
+                "with another database"
+            )
             remedy = "keep Kafka away from it, and see `aquifer metadata rebuild --segments-only`"
             return [FindingCode.DATABASE_OUTDATED.found("database", cause, remedy)]
     return []

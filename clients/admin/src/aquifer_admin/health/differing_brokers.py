@@ -31,7 +31,9 @@ def unsafe_brokers(cluster: ApacheCluster) -> dict[int, Finding]:
 
 
 def disputed_defaults(cluster: ApacheCluster) -> Iterator[Finding]:
-    """Yields a finding for each default that deletes records, if the replicas of a tiered topic rely on it and disagree."""
+    """Yields a finding for each default that deletes records, if the replicas of a tiered topic
+    rely on it and disagree.
+    """
     defaults = {key: _defaults(configs) for key, configs in sorted(cluster.configs.items())}
     for key in ("retention.ms", "retention.bytes", "cleanup.policy"):
         values = {broker_id: own[key] for broker_id, own in defaults.items()}
@@ -70,15 +72,24 @@ def _unsafe(cluster: ApacheCluster, broker_id: int, held: Sequence[ApacheTopic])
     # A move changes the metadata manager while copying is off.
     copied = [topic for topic in held if not topic.is_copy_disabled]
     if copied and managers.has_other_metadata_manager(configs) and cluster.brokers_on_service:
-        cause = f"{name} has another metadata manager than broker {min(cluster.brokers_on_service)}, while copying is on"
+        cause = (
+            f"{name} has another metadata manager than broker {min(cluster.brokers_on_service)}, "
+            "while copying is on"
+        )
         repair = f"give all brokers the same `{managers.METADATA_MANAGER}`; to change it, {_MOVE}"
         return _losing(cluster, broker_id, copied, cause, repair)
     writers = [key for key, other in cluster.configs.items() if managers.copies_to_aquifer(other)]
     if held and writers and configs.get(managers.STORAGE_MANAGER) != managers.OUR_STORAGE_MANAGER:
         return FindingCode.BROKER_CANNOT_TIER.found(
             name,
-            f"{name} has another storage manager than broker {min(writers)}, so neither can read the segments that the other copies",
-            f"stop it before it leads, and give all brokers the same `{managers.STORAGE_MANAGER}`; to change it, {_MOVE}",
+            (
+                f"{name} has another storage manager than broker {min(writers)}, so neither can "
+                "read the segments that the other copies"
+            ),
+            (
+                "stop it before it leads, and give all brokers the same "
+                f"`{managers.STORAGE_MANAGER}`; to change it, {_MOVE}"
+            ),
             _partitions(held, broker_id),
         )
     return None
@@ -99,11 +110,16 @@ def _losing(
     options = f"--as {shell_word(name[:240] + '-restored')}"
     return FindingCode.BROKER_CANNOT_TIER.found(
         broker_name(cluster.cluster_id, broker_id),
-        f"{cause}. It has {counted(len(partitions), 'tiered replica')}, and as their leader gives up the records that are only in the bucket"
+        (
+            f"{cause}. It has {counted(len(partitions), 'tiered replica')}, and as their leader "
+            "gives up the records that are only in the bucket"
+        )
         + (f"; it already leads {len(led):,}" if led else ""),
-        f"stop it {'now' if led else 'before it leads'}, and {repair}. If it has led, Kafka deletes the segments below the new log"
-        f" start. `aquifer trash list {shell_arguments(name)}` shows which of them the trash keeps, and until when, and"
-        f" `aquifer trash restore {shell_arguments(name, options=options)}` gives them to a read replica",
+        f"stop it {'now' if led else 'before it leads'}, and {repair}. If it has led, Kafka "
+        "deletes the segments below the new log start. "
+        f"`aquifer trash list {shell_arguments(name)}` shows which of them the trash keeps, and "
+        f"until when, and `aquifer trash restore {shell_arguments(name, options=options)}` gives "
+        "them to a read replica",
         led or partitions,
     )
 

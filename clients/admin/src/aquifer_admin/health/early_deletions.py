@@ -1,4 +1,7 @@
-"""Warns of segments that Apache Kafka has deleted well within their topic's retention. It gives its plugins no reasons."""
+"""Warns of segments that Apache Kafka has deleted well within their topic's retention.
+
+It gives its plugins no reasons.
+"""
 
 import math
 
@@ -44,9 +47,11 @@ async def early_deletion_findings(peer: Metadata, apache: Apache) -> list[Findin
                     f"{name}-{deletion.partition}",
                     f"Apache Kafka has deleted offsets {offsets_text(gone)} of {name}-{deletion.partition},"
                     f" although the topic's retention is {limits[deletion.topic_id].text}",
-                    "unless DeleteRecords or an earlier setting was meant to do that,"
-                    f" look for their segments in the trash with `aquifer trash list {shell_arguments(name)}`."
-                    f" Until they leave it, `aquifer trash restore {shell_arguments(name, options=options)}` gives them to a read replica",
+                    "unless DeleteRecords or an earlier setting was meant to do that, look for "
+                    "their segments in the trash with "
+                    f"`aquifer trash list {shell_arguments(name)}`. Until they leave it, "
+                    f"`aquifer trash restore {shell_arguments(name, options=options)}` gives them "
+                    "to a read replica",
                     [(name, deletion.partition)],
                 )
             )

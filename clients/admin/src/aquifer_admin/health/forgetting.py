@@ -36,6 +36,7 @@ def check_forgetting(cluster: ApacheCluster, broker_id: int | None) -> str | Non
     if not unchecked:
         return None
     return (
-        f"Broker {', '.join(unchecked)} had tiered replicas. A broker that runs without tiering gives up their remote records"
-        " when it leads, and once it is forgotten only `aquifer status --bootstrap HOST:PORT` can tell."
+        f"Broker {', '.join(unchecked)} had tiered replicas. A broker that runs without tiering "
+        "gives up their remote records when it leads, and once it is forgotten only "
+        "`aquifer status --bootstrap HOST:PORT` can tell."
     )

@@ -74,7 +74,10 @@ FAULTS: Final = (
         releases=[(_OLDEST, (4, 3, 2))],
         condition="tiered, with `retention.bytes`",
         applies=_HAS_SIZE_LIMIT,
-        danger="after a restart or a reassignment, a new leader can count its local log twice, and delete records within retention.bytes",
+        danger=(
+            "after a restart or a reassignment, a new leader can count its local log twice, and "
+            "delete records within retention.bytes"
+        ),
         remedy="upgrade Kafka to 4.3.2 or later; until then, raise retention.bytes by the partition's local size",
         is_shielded=True,
         is_urgent=True,
@@ -100,7 +103,10 @@ FAULTS: Final = (
         key="discarded-producer-snapshot",
         condition="tiered",
         applies=lambda topic: topic.is_tiered,
-        danger="a replica that starts after the tiered segments forgets open transactions, and as a leader can show aborted records",
+        danger=(
+            "a replica that starts after the tiered segments forgets open transactions, and as a "
+            "leader can show aborted records"
+        ),
         remedy="add or rebuild replicas only while no transaction is open",
         is_shielded=True,
         is_shielded_by_storage=True,
@@ -110,8 +116,14 @@ FAULTS: Final = (
         releases=[(_OLDEST, (4, 0, 0))],
         condition="tiered",
         applies=lambda topic: topic.is_tiered,
-        danger="a read_committed consumer, as librdkafka's are by default, waits until the indexes of all later remote segments are loaded",
-        remedy="set isolation.level=read_uncommitted where no producer uses transactions. Kafka 4.0 alone helps only the segments that it tiers",
+        danger=(
+            "a read_committed consumer, as librdkafka's are by default, waits until the indexes "
+            "of all later remote segments are loaded"
+        ),
+        remedy=(
+            "set isolation.level=read_uncommitted where no producer uses transactions. Kafka 4.0 "
+            "alone helps only the segments that it tiers"
+        ),
         is_shielded=True,
     ),
     Fault(
@@ -126,7 +138,10 @@ FAULTS: Final = (
         releases=[(_OLDEST, (3, 9, 1))],
         condition="tiered",
         applies=lambda topic: topic.is_tiered,
-        danger="a remote read can omit aborted transactions from its list, so that read_committed consumers get their records",
+        danger=(
+            "a remote read can omit aborted transactions from its list, so that read_committed "
+            "consumers get their records"
+        ),
         remedy="upgrade Kafka to 3.9.1 or later",
     ),
     Fault(
@@ -134,7 +149,10 @@ FAULTS: Final = (
         releases=[(_OLDEST, (3, 9, 1)), ((4, 0, 0), (4, 0, 1))],
         condition="tiered",
         applies=lambda topic: topic.is_tiered,
-        danger="a slow remote read can close a cached transaction index, and read_committed consumers then fail until the broker restarts",
+        danger=(
+            "a slow remote read can close a cached transaction index, and read_committed "
+            "consumers then fail until the broker restarts"
+        ),
         remedy="upgrade Kafka to 3.9.1, or to 4.0.1 or later",
     ),
     Fault(
@@ -239,8 +257,8 @@ def _finding(
     others = f" and {counted(len(topics) - 1, 'other topic')}" if len(topics) > 1 else ""
     found = FindingCode.KAFKA_FAULT.found(
         f"{fault.key} in cluster {cluster_id}",
-        f"{who} {setup.release.text}, which {has} the fault {fault.key} (releases: {fault.releases_text}): {fault.danger};"
-        f" this concerns topic {min(topics)}{others}",
+        f"{who} {setup.release.text}, which {has} the fault {fault.key} (releases: "
+        f"{fault.releases_text}): {fault.danger}; this concerns topic {min(topics)}{others}",
         setup.remedy(fault),
     )
     is_error = is_certain and (fault.is_urgent or fault.key in dict(setup.broken))

@@ -21,7 +21,9 @@ _FETCHES_MANY: Final = (4, 2, 0)
 """Since this release, a fetch reads up to 50 cold partitions instead of one."""
 # The key, the number of partitions from which a value is too low, that value's bound, and what it does.
 _NEEDS: Final = (
-    ("remote.log.reader.max.pending.tasks", 13, 400, "lets a few consumers that replay fill the queue of remote reads, and fail"),
+    ("remote.log.reader.max.pending.tasks", 13, 400, (
+"lets a few consumers that replay fill the queue of remote reads, and fail"
+)),
     ("socket.send.buffer.bytes", 13, 1 << 20, "makes Kafka copy a response with many cold partitions again and again"),
     ("remote.log.reader.threads", 500, 32, "makes the cold reads of one fetch wait for each other"),
     ("remote.fetch.max.wait.ms", 500, 2000, "ends a fetch of many cold partitions before all are read"),

@@ -161,7 +161,10 @@ def topic_findings(
         if max_segment_bytes and segment_bytes > max_segment_bytes:
             yield FindingCode.KAFKA_SETTING.found(
                 name,
-                f"topic {name} has segments of {as_bytes(segment_bytes)}, and storage refuses those above {as_bytes(max_segment_bytes)}",
+                (
+                    f"topic {name} has segments of {as_bytes(segment_bytes)}, and storage refuses "
+                    f"those above {as_bytes(max_segment_bytes)}"
+                ),
                 f"run {kafka_configs_command(name, {'segment.bytes': max_segment_bytes})}",
             )
         if advice := settings.advice(name, is_apache_kafka=True):
@@ -222,8 +225,14 @@ async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list
     return [
         FindingCode.KAFKA_SETTING.found(
             topic.name,
-            f"topic {topic.name} has {counted(topic.other_plugin_segments, 'segment')} of another storage plugin, which its brokers cannot read",
-            "add `rsm.config.aquifer.previous.class.name=CLASS` and `rsm.config.aquifer.previous.class.path=PATH` to server.properties",
+            (
+                f"topic {topic.name} has {counted(topic.other_plugin_segments, 'segment')} of "
+                "another storage plugin, which its brokers cannot read"
+            ),
+            (
+                "add `rsm.config.aquifer.previous.class.name=CLASS` and "
+                "`rsm.config.aquifer.previous.class.path=PATH` to server.properties"
+            ),
         )
         for topic in stored
         if topic.other_plugin_segments and topic.topic_id in unable
@@ -233,7 +242,10 @@ async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list
 def _unverified_store() -> Finding:
     return _warning(
         "storage",
-        "the storage service keeps no trash, and would not notice a wrong bucket, nor finish a deletion whose broker is lost",
+        (
+            "the storage service keeps no trash, and would not notice a wrong bucket, nor finish "
+            "a deletion whose broker is lost"
+        ),
         "set `AQUIFER_STORAGE_METADATA__ENDPOINTS=HOST:7200` for it",
     )
 

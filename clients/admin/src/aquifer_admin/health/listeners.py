@@ -25,7 +25,9 @@ _PLAIN_KINDS: Final = (Kind.LISTENER, Kind.PROTOCOL, Kind.MECHANISM, Kind.VALID,
 def difference_findings(
     brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo]
 ) -> Iterator[Finding]:
-    """Yields a finding for each running broker that says that it differs, or serves without what half of the brokers offer."""
+    """Yields a finding for each running broker that says that it differs, or serves without what
+    half of the brokers offer.
+    """
     live = [broker for broker in brokers if broker.alive]
     working = {broker.broker_id for broker in serving(live, coordinated=False)}
     stated = {
@@ -67,7 +69,8 @@ def _difference(
 def address_findings(
     brokers: Sequence[BrokerInfo], rows: Sequence[BrokerState]
 ) -> Iterator[Finding]:
-    """Yields a finding for each broker that answers, but not at an address where others do, or only on its port for brokers.
+    """Yields a finding for each broker that answers, but not at an address where others do, or only
+    on its port for brokers.
 
     An address that works for no broker may be meant for another network.
     """

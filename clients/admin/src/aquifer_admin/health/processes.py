@@ -187,7 +187,10 @@ async def _outage(peer: Peer, state: State, deadline_s: float | None) -> Outage 
 
 
 async def describe_service(peer: Peer, deadline_s: float | None = None) -> ServiceState:
-    """Describes a replica of a service, and adds a storage service's capabilities. Nothing is asked of its store or database."""
+    """Describes a replica of a service, and adds a storage service's capabilities.
+
+    Nothing is asked of its store or database.
+    """
     found = await probe_service(peer, deadline_s)
     if not isinstance(peer, Storage) or found.state is State.UNREACHABLE:
         return found
@@ -227,7 +230,10 @@ async def _sample_store(session: Session, storage: Storage) -> str | None:
 
 
 async def broker_row(session: Session, broker: BrokerInfo) -> BrokerState:
-    """Connects to a broker's listeners and checks its log service. One without a lease is down anyway, and gets a second."""
+    """Connects to a broker's listeners and checks its log service.
+
+    One without a lease is down anyway, and gets a second.
+    """
     timeout_s = session.options.timeout_s if broker.alive else 1.0
     (address, error), errors = await asyncio.gather(
         kafka_address(broker, timeout_s), listener_errors(broker, min(timeout_s, _LISTENER_S))
@@ -288,7 +294,10 @@ async def connect_error(host: str, port: int, timeout_s: float) -> str | None:
 
 
 def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
-    """Marks stopped managers as not needed, for a deployment without broker nodes. Apache Kafka does a manager's work itself."""
+    """Marks stopped managers as not needed, for a deployment without broker nodes.
+
+    Apache Kafka does a manager's work itself.
+    """
     return [
         replace(row, state=State.NOT_NEEDED, error=None)
         if row.role is Role.MANAGER and not row.is_serving
@@ -298,7 +307,9 @@ def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
 
 
 def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
-    """Yields a finding for each store or database that is unavailable, and each replica that is down or refuses its store."""
+    """Yields a finding for each store or database that is unavailable, and each replica that is
+    down or refuses its store.
+    """
     has_no_nodes = any(row.state is State.NOT_NEEDED for row in rows)
     without = _WITHOUT_BESIDE_APACHE_KAFKA if has_no_nodes else _WITHOUT
     serving = {row.role for row in rows if row.is_serving}
@@ -327,7 +338,10 @@ def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
             yield FindingCode.SERVICE_DOWN.found(
                 subject,
                 f"{name} is down: {row.error or row.state}",
-                f"{effects[role]}. Start it, or check its log{_DEPENDENCY.get(role, '')}. If the address is wrong, set `{role.option}`",
+                (
+                    f"{effects[role]}. Start it, or check its log{_DEPENDENCY.get(role, '')}. If "
+                    f"the address is wrong, set `{role.option}`"
+                ),
             )
         elif row.error:
             yield FindingCode.STORE_REFUSED.found(
@@ -353,7 +367,10 @@ def _outage_finding(outage: Outage, addresses: Sequence[str], effect: str) -> Fi
     )
     return FindingCode.SERVICE_DOWN.found(
         dependency.subject,
-        f"{dependency.name} is unavailable to the {dependency.role} service at {', '.join(addresses)}: it {outage.predicate}",
+        (
+            f"{dependency.name} is unavailable to the {dependency.role} service at "
+            f"{', '.join(addresses)}: it {outage.predicate}"
+        ),
         f"{effect}. {action}; the service resumes by itself",
     )
 

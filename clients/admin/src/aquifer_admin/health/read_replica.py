@@ -12,7 +12,10 @@ from aquifer_admin.services.metadata import Metadata
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaLag:
-    """How far a read replica is behind in one topic, or in all. None means unknown, or for `tiered_until_ms`, not behind."""
+    """How far a read replica is behind in one topic, or in all.
+
+    None means unknown, or for `tiered_until_ms`, not behind.
+    """
 
     topic: str | None
     partitions: int

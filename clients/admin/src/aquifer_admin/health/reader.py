@@ -70,7 +70,10 @@ class PartitionTotals:
 
 @dataclass(slots=True, kw_only=True)
 class Health:
-    """What was observed, and the findings, errors first. `brokers` and `partitions` are None if the cluster cannot be read."""
+    """What was observed, and the findings, errors first.
+
+    `brokers` and `partitions` are None if the cluster cannot be read.
+    """
 
     services: Sequence[processes.ServiceState]
     findings: list[Finding]
@@ -230,7 +233,10 @@ async def _check_read_replica(
 
 
 async def _apache(session: Session, snapshot: Snapshot, *, audits: bool) -> tuple[Clusters, Audit]:
-    """Reads and audits Apache Kafka's clusters, and checks the retention of all topics. A failure is a finding of the audit."""
+    """Reads and audits Apache Kafka's clusters, and checks the retention of all topics.
+
+    A failure is a finding of the audit.
+    """
     clusters = Clusters(session, snapshot)
     try:
         with despite_outdated_database():

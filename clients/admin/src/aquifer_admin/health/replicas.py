@@ -25,7 +25,10 @@ class PartitionCondition(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnhealthyPartition:
-    """A partition that is offline, recovering or under-replicated. A coordinated one waits for no particular broker, since any can serve it."""
+    """A partition that is offline, recovering or under-replicated.
+
+    A coordinated one waits for no particular broker, since any can serve it.
+    """
 
     topic: str
     partition: int
@@ -73,7 +76,10 @@ def count_leaderless(snapshot: Snapshot) -> int:
 
 
 def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Finding]:
-    """Yields a finding for each state and remedy. `missing_log_findings` has those of partitions that wait for a missing log."""
+    """Yields a finding for each state and remedy.
+
+    `missing_log_findings` has those of partitions that wait for a missing log.
+    """
     by_state = defaultdict(list)
     for row in unhealthy:
         if not row.missing_logs:
@@ -117,15 +123,19 @@ def missing_log_findings(snapshot: Snapshot) -> Iterator[Finding]:
         _brokers(lacking),
         f"{counted(len(waiting), 'partition')}, such as {name}, {'is' if len(waiting) == 1 else 'are'} offline,"
         f" because the last in-sync copy is no longer in the log.dirs of {_brokers(lacking)}",
-        "mount the disk, or stop the second machine that has the same node.id, and restart the broker. The logs of"
-        " topics that were created without the disk are below its mount point; add that directory to log.dirs under"
-        f" another path. If the copy is gone for good, see what that costs with `aquifer brokers accept-loss {shell_arguments(*lacking)}`",
+        "mount the disk, or stop the second machine that has the same node.id, and restart the "
+        "broker. The logs of topics that were created without the disk are below its mount point; "
+        "add that directory to log.dirs under another path. If the copy is gone for good, see "
+        f"what that costs with `aquifer brokers accept-loss {shell_arguments(*lacking)}`",
         ((topic.name, info.partition) for topic, info in waiting if not topic.is_hidden),
     )
 
 
 def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Yields a finding if topics in the trash lack replicas. No client waits for them, so it is a warning even without a leader."""
+    """Yields a finding if topics in the trash lack replicas.
+
+    No client waits for them, so it is a warning even without a leader.
+    """
     lacking = [
         (topic, partition)
         for topic in snapshot.hidden_topics
@@ -148,8 +158,9 @@ def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
             remedy = f"make room on the disks of {_brokers(crowded)}: a nearly full one gives up deleted topics"
         yield FindingCode.PARTITION_UNDER_REPLICATED.found(
             "trash",
-            f"{counted(len(lacking), 'partition')} in the trash, such as {lacking[0][0].name}-{lacking[0][1].partition},"
-            f" {'lacks' if len(lacking) == 1 else 'lack'} replicas",
+            f"{counted(len(lacking), 'partition')} in the trash, such as "
+            f"{lacking[0][0].name}-{lacking[0][1].partition}, "
+            f"{'lacks' if len(lacking) == 1 else 'lack'} replicas",
             remedy,
         )
 
@@ -194,7 +205,10 @@ def _state(partition: PartitionInfo) -> PartitionCondition:
 
 
 def _lacking_brokers(partition: PartitionInfo) -> list[int]:
-    """Returns the brokers whose missing logs keep a partition offline. There are none while a broker that may stand in has yet to return."""
+    """Returns the brokers whose missing logs keep a partition offline.
+
+    There are none while a broker that may stand in has yet to return.
+    """
     unreported = [each for each in partition.possibly_complete if each not in partition.log_ends]
     return unreported if partition.missing_replicas.keys() >= {*unreported} else []
 

@@ -52,7 +52,9 @@ class Roster:
 
     @property
     def others(self) -> list[Replica]:
-        """The replicas that no other table shows: those that were not probed, and coordinators that have fallen silent."""
+        """The replicas that no other table shows: those that were not probed, and coordinators that
+        have fallen silent.
+        """
         return [
             row
             for row in self.replicas
@@ -115,7 +117,10 @@ async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roste
 
 
 async def roster_findings(roster: Roster) -> list[Finding]:
-    """Returns what the roster adds to the probes, which are newer. A silent replica that answers here is cut off, and not down."""
+    """Returns what the roster adds to the probes, which are newer.
+
+    A silent replica that answers here is cut off, and not down.
+    """
     # Replicas on the loopbacks of several hosts share a name, and only one of them was probed.
     unprobed = {replica.name for replica in roster.others}
     states = {
@@ -143,7 +148,10 @@ async def roster_findings(roster: Roster) -> list[Finding]:
     if cut_off:
         finding = FindingCode.PEER_UNREACHABLE.found(
             "metadata",
-            f"{', '.join(cut_off)} cannot reach the metadata service: connections from here succeed, but no reports arrive",
+            (
+                f"{', '.join(cut_off)} cannot reach the metadata service: connections from here "
+                "succeed, but no reports arrive"
+            ),
             "check the network and the firewalls between them, and that no process hangs",
         )
         found.append(replace(finding, severity=Severity.ERROR))

@@ -29,7 +29,8 @@ class ServiceWatch:
     """The states of all replicas during one run of the checks.
 
     Attributes:
-        session: Avoids the replicas that were down or cut off from their store or database at the start, if others were not.
+        session: Avoids the replicas that were down or cut off from their store or database at the
+            start, if others were not.
     """
 
     def __init__(self, session: Session, states: dict[Peer, ServiceState]) -> None:

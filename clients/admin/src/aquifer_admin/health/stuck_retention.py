@@ -47,7 +47,10 @@ def _finding(name: str, partitions: list[tuple[int, int, int]]) -> Finding:
     also = f", and likewise in {counted(len(others), 'other partition')}" if others else ""
     return FindingCode.RETENTION_STUCK.found(
         name,
-        f"{name}-{number} has a record dated {as_time(timestamp_ms)}, so retention by time stops at offset {offset}{also}",
+        (
+            f"{name}-{number} has a record dated {as_time(timestamp_ms)}, so retention by time "
+            f"stops at offset {offset}{also}"
+        ),
         "free the disks with local.retention.bytes, and the bucket with retention.bytes or DeleteRecords."
         " message.timestamp.after.max.ms refuses such records",
         [(name, partition[0]) for partition in partitions],

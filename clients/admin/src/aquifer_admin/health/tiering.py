@@ -76,7 +76,10 @@ def tiering_findings(
         yield FindingCode.TIERING_FAILING.found(
             "tiering",
             f"tiering fails for {counted(len(failures), 'partition')}: {task.last_error}",
-            f"it is retried, and records stay on the brokers. Ask `aquifer why {target(first)}`, or run `aquifer store check`",
+            (
+                "it is retried, and records stay on the brokers. Ask "
+                f"`aquifer why {target(first)}`, or run `aquifer store check`"
+            ),
             (row.name for row, _ in failures),
         )
     if paused := [row for row in partitions if row.state.paused]:
@@ -98,7 +101,10 @@ def tiering_findings(
 
 
 async def read_wal_findings(session: Session) -> list[Finding]:
-    """Checks what keeps WAL files. The pins of coordinated partitions are costly to list, so that is done only if one is overdue."""
+    """Checks what keeps WAL files.
+
+    The pins of coordinated partitions are costly to list, so that is done only if one is overdue.
+    """
     try:
         pins = await leader_pins(session)
         use = await GrpcJournalStore(session.metadata.connection).epoch_use()

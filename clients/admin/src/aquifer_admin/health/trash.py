@@ -20,7 +20,10 @@ class TrashSummary:
 
 
 async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
-    """Returns None if the service cannot say; other checks report why. The store's trash is too large to list each time."""
+    """Returns None if the service cannot say; other checks report why.
+
+    The store's trash is too large to list each time.
+    """
     try:
         state = await metadata.describe_trash()
         topics = [each for page in await metadata.list_trashed_topics() for each in page.topics]
@@ -34,7 +37,10 @@ async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
         notice = f"{kind} of the deleted records of {failing[0].topic} has not finished: {cause}."
     elif losing:
         missing = counted(sum(each.missing_offsets for each in losing), "record")
-        notice = f"Deleted topics, such as {losing[0].name}, lack {missing}, as after a full disk gave them up; see `aquifer trash list`."
+        notice = (
+            f"Deleted topics, such as {losing[0].name}, lack {missing}, as after a full disk gave "
+            "them up; see `aquifer trash list`."
+        )
     elif count:
         notice = f"The trash has {counted(count, 'deleted topic')}; see `aquifer trash list`."
     elif state.grace_ms and state.lacks_storage:

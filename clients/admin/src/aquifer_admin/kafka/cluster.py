@@ -147,7 +147,10 @@ class KafkaCluster:
         raise min(failures, key=lambda error: isinstance(error, UnreachableError))
 
     async def describe(self, names: Iterable[str] | None) -> Any:
-        """The Metadata response for some topics, or all. Asks once, and never creates a topic. Also updates `brokers`."""
+        """The Metadata response for some topics, or all.
+
+        Asks once, and never creates a topic. Also updates `brokers`.
+        """
         response = await self.ask_any(
             "metadata",
             topics=None
@@ -185,7 +188,10 @@ class KafkaCluster:
         return {config.name: config.value for config in response.results[0].configs if config.value}
 
     async def broker_configs(self, broker_ids: Collection[int]) -> Results[int, dict[str, str]]:
-        """Reads the effective configs of the live brokers among these. The value of a key that Kafka does not know is empty."""
+        """Reads the effective configs of the live brokers among these.
+
+        The value of a key that Kafka does not know is empty.
+        """
 
         async def ask(broker_id: int) -> dict[str, str] | AquiferError:
             resource = {"resource_type": BROKER_RESOURCE, "resource_name": str(broker_id)}
@@ -252,7 +258,9 @@ class KafkaCluster:
         return await self.at_leaders(partitions, ask)
 
     async def epoch_ends(self, epochs: Mapping[PartitionKey, int]) -> Results[PartitionKey, int]:
-        """The offset at which each leader epoch, or the last one before it, ends in the leader's log; -1 if that is unknown."""
+        """The offset at which each leader epoch, or the last one before it, ends in the leader's
+        log; -1 if that is unknown.
+        """
 
         async def ask(leader: Address, led: list[PartitionKey]) -> Results[PartitionKey, int]:
             topics = [
@@ -448,7 +456,10 @@ async def _snapshot(session: Session) -> Snapshot:
 
 
 def _listeners(snapshot: Snapshot) -> dict[str, list[Address]]:
-    """The addresses of live brokers by listener. The one that brokers use among themselves comes last, as do brokers that differ."""
+    """The addresses of live brokers by listener.
+
+    The one that brokers use among themselves comes last, as do brokers that differ.
+    """
     found: dict[str, list[Address]] = {}
     internal = set()
     live = (broker for broker in snapshot.brokers if broker.alive)

@@ -216,8 +216,10 @@ class Reader:
                 if now == (seen or self._next):
                     number = min(now)
                     raise DeadlineExceededError(
-                        f"{self._topic.name}-{number} returned nothing at offset {now[number]} for {patience_s:g} s;"
-                        f" see `aquifer why {shell_arguments(self._topic.name, number, options=f'--offset {now[number]}')}`, or increase --timeout"
+                        f"{self._topic.name}-{number} returned nothing at offset {now[number]} "
+                        f"for {patience_s:g} s; see `aquifer why "
+                        f"{shell_arguments(self._topic.name, number, options=f'--offset {now[number]}')}`, "
+                        "or increase --timeout"
                     )
                 deadline, seen = time.monotonic() + patience_s, now
 

@@ -49,7 +49,10 @@ _KINDS: Final[Mapping[int, ErrorKind]] = {
     KafkaError.POLICY_VIOLATION: (
         InvalidRequestError,
         None,
-        "the topic is read-only; if a link copies it (`aquifer link status`), write to the source, or run `aquifer link promote LINK --fence`",
+        (
+            "the topic is read-only; if a link copies it (`aquifer link status`), write to the "
+            "source, or run `aquifer link promote LINK --fence`"
+        ),
     ),
     KafkaError.INVALID_RECORD: (InvalidRequestError, None, "a compacted topic needs keys"),
     KafkaError.INVALID_GROUP_ID: (InvalidRequestError, None, "use a shorter, non-empty group id"),

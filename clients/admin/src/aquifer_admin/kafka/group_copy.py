@@ -62,7 +62,8 @@ async def plan_copy(
     """
     if origin.cluster_id == target.cluster_id:
         raise InvalidRequestError(
-            "--to leads to the cluster that the offsets are read from; give --bootstrap of the replica, and --to of its source"
+            "--to leads to the cluster that the offsets are read from; give --bootstrap of the "
+            "replica, and --to of its source"
         )
     group = _idle(whole(await read_groups(origin, [group_id]))[group_id], "the replica")
     there = (await read_groups(target, [group_id]))[group_id]
@@ -125,7 +126,8 @@ def _check(change: CopiedOffset, epoch_end: int, *, rewind: bool) -> None:
     choose = "choose its offsets with `aquifer groups reset GROUP` at the source"
     if new < change.log_start_offset:
         raise InvalidRequestError(
-            f"the source has deleted offsets {new} to {change.log_start_offset - 1} of {where}, which the group has not read; {choose}"
+            f"the source has deleted offsets {new} to {change.log_start_offset - 1} of {where}, "
+            f"which the group has not read; {choose}"
         )
     if new > (end := min(change.log_end_offset, new if epoch_end < 0 else epoch_end)):
         raise InvalidRequestError(
@@ -133,5 +135,6 @@ def _check(change: CopiedOffset, epoch_end: int, *, rewind: bool) -> None:
         )
     if (change.offset or 0) > new and not rewind:
         raise InvalidRequestError(
-            f"at the source, the group is at offset {change.offset} of {where}, and would repeat those from {new} on; add --rewind if it should"
+            f"at the source, the group is at offset {change.offset} of {where}, and would repeat "
+            f"those from {new} on; add --rewind if it should"
         )

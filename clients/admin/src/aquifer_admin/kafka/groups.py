@@ -152,7 +152,10 @@ async def read_groups(
 
 
 async def read_offsets(cluster: KafkaCluster, group_ids: Sequence[str]) -> Results[str, Group]:
-    """Reads only the offsets of groups, which takes no right to the topics of their members. A group that does not exist has none."""
+    """Reads only the offsets of groups, which takes no right to the topics of their members.
+
+    A group that does not exist has none.
+    """
 
     async def ask(coordinator: Address, ids: list[str]) -> Results[str, Group]:
         found: Results[str, Group] = {key: new_group(key) for key in ids}
@@ -200,7 +203,10 @@ async def measure_lag(
     *,
     only: Collection[PartitionKey] | None = None,
 ) -> dict[str, list[PartitionLag]]:
-    """Measures the lag of each group, in one topic or in all, and `only` in some partitions. A partition without a leader has an error and no lag."""
+    """Measures the lag of each group, in one topic or in all, and `only` in some partitions.
+
+    A partition without a leader has an error and no lag.
+    """
     keys = {key for group in groups for key in group.partitions if topic in (None, key[0])}
     if only is not None:
         keys.intersection_update(only)

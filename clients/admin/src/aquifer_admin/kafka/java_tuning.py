@@ -100,7 +100,10 @@ def _check_harmless(key: str, *, names_protocol: bool) -> None:
 
 @lru_cache(1024)
 def _librdkafka_knows(key: str) -> bool:
-    """librdkafka has no list of its properties, but names the first one that it lacks. The last one here keeps the client from starting."""
+    """librdkafka has no list of its properties, but names the first one that it lacks.
+
+    The last one here keeps the client from starting.
+    """
     # Imported on use: most commands do not need librdkafka.
     from confluent_kafka import KafkaException, Producer  # noqa: PLC0415
 

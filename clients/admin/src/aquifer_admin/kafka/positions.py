@@ -42,7 +42,9 @@ class GroupOffset:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicPositions:
-    """The offsets in a topic, by group and partition, and the number of groups that are beyond the limit and were not read."""
+    """The offsets in a topic, by group and partition, and the number of groups that are beyond the
+    limit and were not read.
+    """
 
     offsets: Sequence[GroupOffset] = ()
     unread_groups: int = 0

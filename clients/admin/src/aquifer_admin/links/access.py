@@ -65,7 +65,10 @@ async def compare_quotas(source: KafkaCluster, target: KafkaCluster) -> list[Mis
                 subject=", ".join(
                     f"{kind} {name or 'default'}" for kind, name in quota.entity.items()
                 ),
-                difference=f"{quota.key} is {f'{ours[key]:g}' if key in ours else 'not set'} here, and {quota.value:g} at the source",
+                difference=(
+                    f"{quota.key} is {f'{ours[key]:g}' if key in ours else 'not set'} here, and "
+                    f"{quota.value:g} at the source"
+                ),
             )
             for quota in theirs
             if _is_copied(quota) and ours.get(key := _key(quota)) != math.ceil(quota.value)

@@ -130,12 +130,16 @@ class Cursor:
             else:
                 offsets = offsets_text(range(self._offset, self._end))
                 raise UnavailableError(
-                    f"cluster {self._cluster.cluster_id} returns no batch for offsets {offsets}; if it is only slow, raise --timeout"
+                    f"cluster {self._cluster.cluster_id} returns no batch for offsets {offsets}; "
+                    "if it is only slow, raise --timeout"
                 )
         return self._batches.popleft() if self._batches else None
 
     async def _is_emptied(self, fetched: Any) -> bool:
-        """Whether compaction has removed the rest. Searches by time, which take another way through the broker, must not find a record there."""
+        """Whether compaction has removed the rest.
+
+        Searches by time, which take another way through the broker, must not find a record there.
+        """
         if not self._is_compacted or fetched.last_stable_offset < self._end:
             return False
         found = [await self.listed(timestamp) for timestamp in (self._timestamp_ms + 1, _NEWEST)]

@@ -52,7 +52,9 @@ async def compare_configs(
 
 
 class GroupComparison:
-    """Compares the groups' offsets in some topics. Call `read_source` early, so that the link has time to copy what it has read.
+    """Compares the groups' offsets in some topics.
+
+    Call `read_source` early, so that the link has time to copy what it has read.
 
     Attributes:
         count: The number of the source's groups with an offset in the topics.
@@ -106,7 +108,10 @@ class GroupComparison:
         source: KafkaCluster,
         read_copied: Callable[[], Awaitable[Collection[tuple[str, PartitionKey]]]],
     ) -> list[Mismatch]:
-        """Names the groups with an offset that the link has stored and the source lacks. The link has until the timeout to remove it."""
+        """Names the groups with an offset that the link has stored and the source lacks.
+
+        The link has until the timeout to remove it.
+        """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + source.timeout_s
         while True:
@@ -157,7 +162,10 @@ class GroupComparison:
         further = None
         for key, first in sorted(self._wanted[group_id].items()):
             offset, last = here.offsets.get(key, -1), there.offsets.get(key, first)
-            text = f"{key[0]}-{key[1]} has {f'offset {offset}' if offset >= 0 else 'no offset'} here, and {last} at the source"
+            text = (
+                f"{key[0]}-{key[1]} has {f'offset {offset}' if offset >= 0 else 'no offset'} "
+                f"here, and {last} at the source"
+            )
             notes = {side.details[key].metadata for side in (here, there) if key in side.details}
             if offset == first == last and len(notes) > 1:
                 text = f"{key[0]}-{key[1]} has other metadata here beside offset {offset}"

@@ -50,7 +50,9 @@ async def create_link(session: Session, name: str, options: LinkOptions) -> None
 
 
 async def read_or_revive(session: Session, name: str, wait_s: float) -> pb.ListLinksResponse:
-    """Reads a link. If it was deleted and its copies have returned from the trash, they get one without a source, which can promote them."""
+    """Reads a link. If it was deleted and its copies have returned from the trash, they get one
+    without a source, which can promote them.
+    """
     try:
         return await read_link(session.metadata, name, wait_s)
     except RemoteResourceNotFoundError:

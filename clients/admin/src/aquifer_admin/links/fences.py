@@ -1,6 +1,7 @@
 """Denies writes to a link's topics at the source, and allows them again.
 
-The link records a fence before it exists and until it is gone. Only that tells it from the same ACL of an operator, which is never lifted.
+The link records a fence before it exists and until it is gone. Only that tells it from the same ACL
+of an operator, which is never lifted.
 """
 
 from collections.abc import Collection, Sequence

@@ -89,7 +89,10 @@ class Promoter:
         timeout_s: float,
         on_wait: Callable[[Sequence[str]], None] = lambda _: None,
     ) -> None:
-        """`timeout_s` bounds the look at the source of promoted topics. `on_wait` gets the blockers after each poll that has not ended a wait."""
+        """`timeout_s` bounds the look at the source of promoted topics.
+
+        `on_wait` gets the blockers after each poll that has not ended a wait.
+        """
         self._metadata = metadata
         self._status = status
         self._topics = topics
@@ -101,7 +104,9 @@ class Promoter:
         self._now_s = asyncio.get_running_loop().time
 
     async def catch_up(self, for_s: float = 0) -> Result:
-        """Waits until the copies have what the source has now, and keeps them close to it for a time. It decides nothing."""
+        """Waits until the copies have what the source has now, and keeps them close to it for a
+        time. It decides nothing.
+        """
         until_s = self._now_s() + for_s
 
         def is_over(state: _State) -> bool:
@@ -116,7 +121,10 @@ class Promoter:
                 return result
 
     async def dry_run(self) -> Result:
-        """Lets the copies catch up, and returns the checklist. With a time to wait, it waits that long for the items to close."""
+        """Lets the copies catch up, and returns the checklist.
+
+        With a time to wait, it waits that long for the items to close.
+        """
         settled_s = self._now_s() + _SETTLING_S
 
         def is_over(state: _State) -> bool:
@@ -131,7 +139,10 @@ class Promoter:
         return await self._review(is_over, self._wait_s)
 
     async def await_readiness(self, *, will_fence: bool) -> Result:
-        """Waits until a promotion could seal the topics. Records and transactions do not count if a fence is going to stop the producers."""
+        """Waits until a promotion could seal the topics.
+
+        Records and transactions do not count if a fence is going to stop the producers.
+        """
         later = (Check.RECORDS, Check.TRANSACTIONS) if will_fence else ()
 
         def is_ready(state: _State) -> bool:
@@ -154,10 +165,12 @@ class Promoter:
     async def promote(
         self, *, force: bool, source: KafkaCluster | None, has_word: bool = False
     ) -> Result:
-        """Promotes the topics. Unless they are sealed, the request is withdrawn in the end, also after an error or a cancellation.
+        """Promotes the topics. Unless they are sealed, the request is withdrawn in the end, also
+        after an error or a cancellation.
 
         Args:
-            source: Given if writes to the topics are to be denied there. Those that are not promoted take writes again in the end.
+            source: Given if writes to the topics are to be denied there. Those that are not
+                promoted take writes again in the end.
             has_word: The operator has said that the clients have stopped.
         """
         name, chosen_id = self._status.name, uuid.uuid4().hex
@@ -213,7 +226,11 @@ class Promoter:
         return replace(_reviewed(state), blockers=list(blockers), is_interrupted=is_interrupted)
 
     async def _fence(self, source: KafkaCluster, own: set[str], holding: pb.Promotion) -> None:
-        """Denies writes at the source. `own` gets the topics whose fences are to go without a promotion, also those that an earlier command has left."""
+        """Denies writes at the source.
+
+        `own` gets the topics whose fences are to go without a promotion, also those that an earlier
+        command has left.
+        """
         name, new = self._status.name, await fences.unfenced(source, self._topics)
         earlier = set((await read_link(self._metadata, name)).fenced).intersection(self._topics)
         own.update(new, earlier)
@@ -273,7 +290,10 @@ class Promoter:
     async def _poll(
         self, request: pb.Promotion, is_over: Callable[[_State], bool], wait_s: float | None
     ) -> _State:
-        """Repeats a request until its state suffices or the time is up. The request of a command that was killed can be in the way at first."""
+        """Repeats a request until its state suffices or the time is up.
+
+        The request of a command that was killed can be in the way at first.
+        """
         deadline_s, lowest_lag = (
             self._now_s() + (PATIENCE_S if wait_s is None else wait_s),
             math.inf,
@@ -314,7 +334,10 @@ def _reviewed(state: _State) -> Result:
 
 
 def _final(state: _State, *, is_forced: bool) -> Result:
-    """Returns the result of a promotion that cannot be undone. What a forced one has left behind is in its topics' notes instead."""
+    """Returns the result of a promotion that cannot be undone.
+
+    What a forced one has left behind is in its topics' notes instead.
+    """
     left = _reviewed(state).left_behind if state.review.is_after_promotion else None
     return Result(
         outcome="promoted" if state.done else "final",

@@ -37,7 +37,10 @@ async def connect_source(
         await source.describe(())
         if cluster_id not in ("", source.cluster_id):
             raise PreconditionError(
-                f"the link follows cluster {cluster_id}, but these brokers are of cluster {source.cluster_id}; check --source",
+                (
+                    f"the link follows cluster {cluster_id}, but these brokers are of cluster "
+                    f"{source.cluster_id}; check --source"
+                ),
                 reason=ErrorReason.INVALID_CONFIGURATION,
             )
         yield source

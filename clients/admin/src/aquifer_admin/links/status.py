@@ -175,7 +175,10 @@ def withheld_of(snapshot: Snapshot, names: Iterable[str]) -> list[Finding]:
 
 
 def with_withheld(link: LinkStatus, snapshot: Snapshot) -> LinkStatus:
-    """Adds the findings for the link's topics that brokers withhold. `aquifer status` has them for all topics together."""
+    """Adds the findings for the link's topics that brokers withhold.
+
+    `aquifer status` has them for all topics together.
+    """
     names = {row.topic for row in link.topics if row.state != "refused"}
     return replace(link, findings=[*withheld_of(snapshot, names), *link.findings])
 

@@ -107,7 +107,11 @@ async def compare_topics(
 
 
 class _Pair:
-    """A partition on both sides. Each side compacts by itself, so a compacted one must only have the same latest record for each key."""
+    """A partition on both sides.
+
+    Each side compacts by itself, so a compacted one must only have the same latest record for each
+    key.
+    """
 
     def __init__(self, cursors: tuple[Cursor, Cursor], *, is_compacted: bool) -> None:
         self._cursors = cursors
@@ -137,7 +141,10 @@ class _Pair:
             self._latest = ({}, {})
 
     async def compare_bounds(self, result: Comparison, due: int, *, is_copying: bool) -> str | None:
-        """Looks for offsets that only one side has. Read the bounds at the copy first, because it follows its source."""
+        """Looks for offsets that only one side has.
+
+        Read the bounds at the copy first, because it follows its source.
+        """
         source, copy = self._cursors
         start, end = await copy.listed(EARLIEST), await copy.listed(LATEST)
         first, stable = await source.listed(EARLIEST), await source.listed(LATEST)

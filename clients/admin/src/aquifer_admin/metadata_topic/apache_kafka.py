@@ -1,4 +1,7 @@
-"""Copies segment metadata between PostgreSQL and the metadata topic of an Apache Kafka cluster. Both directions may be repeated."""
+"""Copies segment metadata between PostgreSQL and the metadata topic of an Apache Kafka cluster.
+
+Both directions may be repeated.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -96,7 +99,9 @@ async def export_segments(
     replication_factor: int,
     write: bool,
 ) -> Exported:
-    """Creates the metadata topic if needed, brings it up to date for all topics or one, and checks whether Kafka can rely on it."""
+    """Creates the metadata topic if needed, brings it up to date for all topics or one, and checks
+    whether Kafka can rely on it.
+    """
     if write:
         await in_thread(kafka.create, replication_factor)
     existing = await in_thread(kafka.user_partitions, topic)

@@ -1,6 +1,7 @@
 """Moves a cluster of broker nodes between PostgreSQL and its metadata topic.
 
-The source is closed to writes, copied and counted, and only then is the cluster switched. An interrupted move can be repeated.
+The source is closed to writes, copied and counted, and only then is the cluster switched. An
+interrupted move can be repeated.
 """
 
 import asyncio
@@ -35,7 +36,9 @@ class ClusterMove:
     def __init__(
         self, metadata: Metadata, client: Mapping[str, str], topic: Mapping[str, object]
     ) -> None:
-        """`client` has `bootstrap.servers` and security properties, and `topic` the topic-based manager's `topic.*` settings; None is the default."""
+        """`client` has `bootstrap.servers` and security properties, and `topic` the topic-based
+        manager's `topic.*` settings; None is the default.
+        """
         self._metadata = metadata
         self._config = TopicManagerConfig.parse(
             {

@@ -1,7 +1,8 @@
 """Checks that keep an import or export from making Apache Kafka delete records.
 
-When a leader starts copying, it moves the log start offset to the first remote segment that its metadata manager lists, or to
-its local log if there is none. It then deletes every segment below that offset.
+When a leader starts copying, it moves the log start offset to the first remote segment that its
+metadata manager lists, or to its local log if there is none. It then deletes every segment below
+that offset.
 """
 
 from collections import defaultdict
@@ -71,7 +72,10 @@ def unsafe_to_switch(
 async def read_local_starts(
     properties: Mapping[str, str], partitions: Collection[PartitionKey], timeout_s: float
 ) -> Offsets | None:
-    """Where the leaders' local logs start, which librdkafka cannot ask. None if only librdkafka supports the properties."""
+    """Where the leaders' local logs start, which librdkafka cannot ask.
+
+    None if only librdkafka supports the properties.
+    """
     # Imported on use: kio and aiokafka would slow down the start of every command.
     from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
 

@@ -53,7 +53,8 @@ class MetadataTopic:
     """Blocking client, to be run in a thread. Every method translates cluster errors.
 
     Args:
-        properties: `bootstrap.servers`, and the security and tuning of `ClientSettings`. The default protocol is PLAINTEXT.
+        properties: `bootstrap.servers`, and the security and tuning of `ClientSettings`. The
+            default protocol is PLAINTEXT.
         timeout_s: timeout of each request, and the longest time without progress.
     """
 

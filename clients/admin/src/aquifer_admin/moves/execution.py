@@ -61,7 +61,8 @@ async def await_moves(
     awaited: Container[TopicPartition],
     on_progress: Callable[[Sequence[MoveInProgress]], None],
 ) -> list[MoveInProgress]:
-    """Waits until the moves have ended, or all that are left have been blocked or have come no closer for a while; returns those.
+    """Waits until the moves have ended, or all that are left have been blocked or have come no
+    closer for a while; returns those.
 
     Raises:
         UnavailableError, DeadlineExceededError: the metadata service has been away for as long.
@@ -87,7 +88,10 @@ async def await_moves(
 
 
 def _has_advanced(before: Sequence[MoveInProgress], left: Sequence[MoveInProgress]) -> bool:
-    """Whether a move has ended or has less to copy. One whose size is unknown counts as advancing, unless it is blocked."""
+    """Whether a move has ended or has less to copy.
+
+    One whose size is unknown counts as advancing, unless it is blocked.
+    """
     earlier = {move.name: move.remaining_bytes for move in before}
     sizes = ((move.remaining_bytes, earlier.get(move.name)) for move in left if not move.blocked_by)
     return len(left) < len(before) or any(

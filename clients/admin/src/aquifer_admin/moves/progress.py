@@ -81,7 +81,10 @@ def _out_of_sync(partition: PartitionInfo) -> list[int]:
 
 
 def _obstacle(name: str, partition: PartitionInfo, behind: list[int], live: set[int]) -> str | None:
-    """Says why a move cannot finish, if so. A replica that stays need not be in sync, unless the move would otherwise leave fewer that are."""
+    """Says why a move cannot finish, if so.
+
+    A replica that stays need not be in sync, unless the move would otherwise leave fewer that are.
+    """
     if partition.leader < 0:
         return "the partition has no leader"
     usable = live.difference(partition.offline_replicas)
@@ -92,7 +95,10 @@ def _obstacle(name: str, partition: PartitionInfo, behind: list[int], live: set[
     for broker_id in stuck:
         if broker_id not in partition.original_replicas or possible < max(1, required):
             if broker_id in live and IN_TRASH in name:
-                return f"broker {broker_id} has no room for a deleted topic; free its disk, or see `aquifer trash empty`"
+                return (
+                    f"broker {broker_id} has no room for a deleted topic; free its disk, or see "
+                    "`aquifer trash empty`"
+                )
             if broker_id in live:
                 return f"a disk of broker {broker_id} has failed"
             return f"broker {broker_id} is down"

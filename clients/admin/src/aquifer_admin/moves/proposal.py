@@ -104,7 +104,9 @@ async def rebalancing_goal(
 async def propose(
     session: Session, snapshot: Snapshot, goal: Goal, throttle: int | None
 ) -> Proposal:
-    """Plans moves with their sizes and warnings, and changes nothing. Without a `throttle`, moves in progress keep theirs.
+    """Plans moves with their sizes and warnings, and changes nothing.
+
+    Without a `throttle`, moves in progress keep theirs.
 
     Raises:
         InvalidRequestError: the goal cannot be reached.
@@ -164,7 +166,10 @@ def _sparing(
 
 
 def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], plan: Plan) -> None:
-    """Refuses moves to brokers without remote storage. It is off by default, and such a leader could not serve the records in the bucket."""
+    """Refuses moves to brokers without remote storage.
+
+    It is off by default, and such a leader could not serve the records in the bucket.
+    """
     able = {broker.broker_id for broker in brokers if broker.broker_log_address}
     tiered = {topic.name for topic in topics if is_true(topic.configs, REMOTE_STORAGE_ENABLE)}
     for move in plan.moves:
@@ -232,7 +237,10 @@ def _warnings(
     brokers: list[BrokerInfo], goal: Goal, plan: Plan, crowded: list[int]
 ) -> Iterator[str]:
     if full := sorted(_trash_gets(plan).intersection(crowded)):
-        yield f"brokers {full} have a nearly full disk, and may erase the deleted topics that they get; to keep those, first make room."
+        yield (
+            f"brokers {full} have a nearly full disk, and may erase the deleted topics that they "
+            "get; to keep those, first make room."
+        )
     staying = [broker for broker in brokers if broker.broker_id not in goal.drained]
     if down := [broker.broker_id for broker in staying if not broker.alive]:
         yield f"brokers {down} are down. They get no replicas, and their partitions move only if they must."
@@ -240,14 +248,20 @@ def _warnings(
     if 0 < len(rackless) < len(staying):
         yield f"brokers {rackless} have no broker.rack, and count as one more rack."
     if narrowed := _in_fewer_racks(brokers, plan):
-        yield f"{named(narrowed)} will be in fewer racks than now; to avoid that, first add a broker to each rack that loses its last one."
+        yield (
+            f"{named(narrowed)} will be in fewer racks than now; to avoid that, first add a "
+            "broker to each rack that loses its last one."
+        )
     for topic, least in goal.min_insync_replicas.items():
         if goal.replication_factor == least > 1:
             yield f"with min.insync.replicas={least}, {topic} refuses acks=all while any of its brokers is down."
 
 
 def _in_fewer_racks(brokers: list[BrokerInfo], plan: Plan) -> list[TopicPartition]:
-    """Returns the partitions that the plan spreads over fewer racks. A lower replication factor alone does not count."""
+    """Returns the partitions that the plan spreads over fewer racks.
+
+    A lower replication factor alone does not count.
+    """
     racks = {broker.broker_id: broker.rack for broker in brokers}
 
     def spread(replicas: tuple[int, ...]) -> int:

@@ -118,7 +118,10 @@ async def remove_broker(session: Session, broker_id: int) -> None:
 async def _await_hosting(
     metadata: Metadata, broker_ids: Collection[int], patience_s: float
 ) -> dict[int, str]:
-    """Waits until brokers host their logs of deleted topics, which no plan sees before. Returns a topic for each broker that does not."""
+    """Waits until brokers host their logs of deleted topics, which no plan sees before.
+
+    Returns a topic for each broker that does not.
+    """
     now_s = asyncio.get_running_loop().time
     until_s = now_s() + patience_s
     while True:
@@ -137,8 +140,9 @@ async def _await_hosting(
 def _left_behind(unhosted: Mapping[int, str]) -> Iterator[str]:
     for broker_id, name in sorted(unhosted.items()):
         yield (
-            f"broker {broker_id} has logs of topic {name!r}, which is in the trash and cannot be moved before brokers host it"
-            " again after the rebuild; run this again in a minute. If it lasts, restore the topic, or erase it with `aquifer trash empty TOPIC`"
+            f"broker {broker_id} has logs of topic {name!r}, which is in the trash and cannot be "
+            "moved before brokers host it again after the rebuild; run this again in a minute. If "
+            "it lasts, restore the topic, or erase it with `aquifer trash empty TOPIC`"
         )
 
 

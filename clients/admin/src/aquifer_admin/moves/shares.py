@@ -101,7 +101,11 @@ class Shares(ABC):
                 unsettled = [broker_id for broker_id in unsettled if broker_id not in reached]
 
     def _pick_in(self, topic: str) -> _Pick:
-        """Returns a chooser of drafts within a topic. It prefers free changes, and never returns to a draft that it has ruled out for a pair of brokers."""
+        """Returns a chooser of drafts within a topic.
+
+        It prefers free changes, and never returns to a draft that it has ruled out for a pair of
+        brokers.
+        """
         untried: dict[tuple[int, int], list[Draft]] = {}
 
         @cache
@@ -121,7 +125,10 @@ class Shares(ABC):
         return pick
 
     def _pick_anywhere(self) -> _Pick:
-        """Returns a chooser of drafts in all topics. It prefers free changes, then the topic in which the giver is furthest ahead of the taker."""
+        """Returns a chooser of drafts in all topics.
+
+        It prefers free changes, then the topic in which the giver is furthest ahead of the taker.
+        """
         pick_in = cache(self._pick_in)
 
         def rank(topic: str, giver: int, taker: int) -> tuple[bool, int, str] | None:

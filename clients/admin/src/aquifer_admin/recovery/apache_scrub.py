@@ -1,4 +1,7 @@
-"""Compares the segments of an Apache Kafka topic with the store. Kafka has no manager, and cannot be told to copy a segment again."""
+"""Compares the segments of an Apache Kafka topic with the store.
+
+Kafka has no manager, and cannot be told to copy a segment again.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -61,7 +64,8 @@ async def scrub_apache(
     topic, view = found
     if options.accept_loss:
         raise InvalidRequestError(
-            f"--accept-loss applies only to broker nodes; restore the objects of Apache Kafka's lost segments, or {_GIVE_UP}"
+            "--accept-loss applies only to broker nodes; restore the objects of Apache Kafka's "
+            f"lost segments, or {_GIVE_UP}"
         )
     asked = view.asked
     if options.heal and asked and topic.cluster_id not in ("", asked.cluster_id):
@@ -86,11 +90,15 @@ async def scrub_apache(
     remedy = f"Restore the objects, or {_GIVE_UP}."
     if unknown := topic.why_segments_unknown:
         notices.append(
-            f"Whether segments are missing or extra is unknown, because {unknown}. Only those in Aquifer's store were checked."
+            f"Whether segments are missing or extra is unknown, because {unknown}. Only those in "
+            "Aquifer's store were checked."
         )
         remedy = "Restore the objects, unless Kafka has another copy of their offsets or has deleted them."
     elif topic.is_unconfirmed:
-        remedy = f"Repeat with --bootstrap, because Kafka may have deleted these segments on purpose. If the findings stay: {remedy}"
+        remedy = (
+            "Repeat with --bootstrap, because Kafka may have deleted these segments on purpose. "
+            f"If the findings stay: {remedy}"
+        )
     return Scrubbed(
         findings=findings,
         errors=errors + [error for answer in answers for error in answer.errors],
@@ -162,7 +170,9 @@ async def _damaged(session: Session, verified: Verified) -> TaskAction:
 
 
 async def _extra(session: Session, segment: RemoteLogSegmentMetadata) -> TaskAction | None:
-    """Returns the finding for a stored segment that metadata does not list; None if it was added or deleted meanwhile."""
+    """Returns the finding for a stored segment that metadata does not list; None if it was added or
+    deleted meanwhile.
+    """
     events = await session.metadata.segment_history(segment.segment_id)
     if events and events[-1].to_state != _DELETED:
         return None
@@ -192,7 +202,10 @@ async def _heal(
     topic: ApacheTopic,
     findings: Sequence[tuple[int, TaskAction]],
 ) -> list[tuple[int, TaskAction]]:
-    """Removes what is proven unwanted. Newest first, so that Kafka finds no hole if it tiers the topic again meanwhile."""
+    """Removes what is proven unwanted.
+
+    Newest first, so that Kafka finds no hole if it tiers the topic again meanwhile.
+    """
     checked_ms = None
     for _, finding in reversed(findings):
         if finding.remedy != _REMOVE:

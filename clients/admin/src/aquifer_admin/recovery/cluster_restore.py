@@ -182,7 +182,8 @@ async def plan_own_restore(
     )
     if wanted_id not in (None, restore.result.cluster_id):
         raise InvalidRequestError(
-            f"the database has topics of cluster {restore.result.cluster_id}; restore cluster {wanted_id} into an empty database"
+            f"the database has topics of cluster {restore.result.cluster_id}; restore cluster "
+            f"{wanted_id} into an empty database"
         )
     stored = holdings.segments
     restore.read_only = listing.read_only

@@ -58,7 +58,9 @@ async def restore_kept_starts(
 
 
 async def record_restored_topics(metadata: Metadata, holdings: Holdings, cluster_id: str) -> None:
-    """Lets read replicas serve the restored topics of an Apache Kafka that shares the database of a restored cluster."""
+    """Lets read replicas serve the restored topics of an Apache Kafka that shares the database of a
+    restored cluster.
+    """
     owner = SegmentOwner(cluster_id=cluster_id, external=True)
     if own := [each for each in holdings.restored if owner in holdings.owners[each.topic_id]]:
         await metadata.complete_segment_rebuild(restored_topics=own)

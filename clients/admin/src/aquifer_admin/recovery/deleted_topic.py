@@ -65,23 +65,32 @@ def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
     if not any(topic_id in (None, segment.topic_id) for segment in trash.segments):
         raise nothing_in_trash(name, topic_id)
     raise RemoteResourceNotFoundError(
-        f"the trash has only segments of {name!r}, and neither a log's start nor a topic of Apache Kafka can be moved back;"
-        f" give them a topic of their own with {restore_command(name)}"
+        f"the trash has only segments of {name!r}, and neither a log's start nor a topic of "
+        "Apache Kafka can be moved back; give them a topic of their own with "
+        f"{restore_command(name)}"
     )
 
 
 def crowding_text(snapshot: Snapshot, deleted: DeletedTopic) -> str | None:
-    """Returns a warning if a broker has had no room for a deleted topic, because a restored one is copied there regardless."""
+    """Returns a warning if a broker has had no room for a deleted topic, because a restored one is
+    copied there regardless.
+    """
     topic = snapshot.hosted(KafkaUuid.parse(deleted.topic_id))
     offline = [number for e in topic.partitions for number in e.offline_replicas] if topic else []
-    text = f"Broker {min(offline, default=0)} has no room for {deleted.topic}, or a failed disk. The restored topic can fill that disk, and take its live topics offline."
+    text = (
+        f"Broker {min(offline, default=0)} has no room for {deleted.topic}, or a failed disk. The "
+        "restored topic can fill that disk, and take its live topics offline."
+    )
     return text if offline else None
 
 
 async def restore_topic(
     session: Session, deleted: DeletedTopic, *, replace: bool = False
 ) -> TopicInfo:
-    """Creates a deleted topic again. With `replace`, a topic that has taken its name is deleted first, even if a producer keeps creating it.
+    """Creates a deleted topic again.
+
+    With `replace`, a topic that has taken its name is deleted first, even if a producer keeps
+    creating it.
 
     Raises:
         AlreadyExistsError: Another topic has the name.
@@ -105,10 +114,13 @@ async def restore_topic(
 
 
 async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[str]:
-    """Checks the consumers of a name that another topic has had. A running one would go on at its position in that topic.
+    """Checks the consumers of a name that another topic has had.
+
+    A running one would go on at its position in that topic.
 
     Returns:
-        The groups that have offsets there and no members. Consumers that assign partitions themselves may still be running.
+        The groups that have offsets there and no members. Consumers that assign partitions
+        themselves may still be running.
 
     Raises:
         PreconditionError: A group that reads the name has members, or may have.
@@ -130,14 +142,16 @@ async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[
             (running if result.group.members else idle).append(group_id)
     if running:
         raise PreconditionError(
-            f"{counted(len(running), 'group')} with members, such as {shortened(min(running))!r}, may have read another topic called {name!r},"
-            " and would skip or repeat records of this one; stop those consumers, and repeat"
+            f"{counted(len(running), 'group')} with members, such as {shortened(min(running))!r}, "
+            f"may have read another topic called {name!r}, and would skip or repeat records of "
+            "this one; stop those consumers, and repeat"
         )
     if unknown:
         group_id, cause = min(unknown)
         raise PreconditionError(
-            f"group {shortened(group_id)!r} has read another topic called {name!r}, and whether it has members is unknown ({cause});"
-            " repeat once the brokers answer, with --command-config if they need a login"
+            f"group {shortened(group_id)!r} has read another topic called {name!r}, and whether "
+            f"it has members is unknown ({cause}); repeat once the brokers answer, with "
+            "--command-config if they need a login"
         )
     return sorted(idle)
 
@@ -197,7 +211,10 @@ async def find_losses(session: Session, topic_id: KafkaUuid) -> AsyncIterator[st
             losses = TopicLosses(session, snapshot, topic, partitions_of(topic))
             if files := await losses.damaged_files(shallow=True):
                 count = counted(len({each.damage.file for each in files}), "WAL file")
-                yield f"the store lacks {count} with records of it, such as those of partition {files[0].damage.partition}; see {scrub}"
+                yield (
+                    f"the store lacks {count} with records of it, such as those of partition "
+                    f"{files[0].damage.partition}; see {scrub}"
+                )
         if is_true(topic.configs, REMOTE_STORAGE_ENABLE) and (
             missing := await _not_stored(session, snapshot, topic)
         ):
@@ -207,7 +224,10 @@ async def find_losses(session: Session, topic_id: KafkaUuid) -> AsyncIterator[st
 
 
 async def _not_stored(session: Session, snapshot: Snapshot, topic: TopicInfo) -> list[Gap]:
-    """Returns the tiered offsets that no whole segment has. It asks the leaders, because only they read the metadata topic."""
+    """Returns the tiered offsets that no whole segment has.
+
+    It asks the leaders, because only they read the metadata topic.
+    """
     logs = await describe_leaders(session, snapshot, partitions_of(topic))
     if len(logs) < len(topic.partitions):
         raise UnavailableError("a partition's leader does not answer")
@@ -233,7 +253,10 @@ async def _not_stored(session: Session, snapshot: Snapshot, topic: TopicInfo) ->
 
 
 def _ranges(gaps: Sequence[Gap]) -> str:
-    return f"{counted(len(gaps), 'range')} of offsets, such as {offsets_text(gaps[0].offsets)} of partition {gaps[0].partition}"
+    return (
+        f"{counted(len(gaps), 'range')} of offsets, such as {offsets_text(gaps[0].offsets)} of "
+        f"partition {gaps[0].partition}"
+    )
 
 
 def resume_notice(snapshot: Snapshot, topic: TopicInfo) -> str | None:

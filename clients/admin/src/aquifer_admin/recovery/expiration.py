@@ -43,7 +43,9 @@ class Expiring:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Confirmation:
-    """The result of `confirm`. `partitions` previews the paused topics, and `frees_wal_files` says that one of them is coordinated."""
+    """The result of `confirm`. `partitions` previews the paused topics, and `frees_wal_files` says
+    that one of them is coordinated.
+    """
 
     paused: Sequence[str]
     resumed: Sequence[str]
@@ -81,7 +83,10 @@ async def confirm(
         kept_ms = await in_parallel(records_keep_ms(session, info) for info in losers)
         final = [info.name for info, keep_ms in zip(losers, kept_ms, strict=True) if not keep_ms]
         ask(
-            f"Retention deletes {counted(records, 'record')} of {counted(len(topics), 'topic')} now, such as {min(topics)}. "
+            (
+                f"Retention deletes {counted(records, 'record')} of "
+                f"{counted(len(topics), 'topic')} now, such as {min(topics)}. "
+            )
             + (
                 f"That cannot be undone in {counted(len(final), 'topic')}, such as {min(final)}."
                 if final

@@ -122,8 +122,9 @@ class TopicLosses:
         """Accepts the losses that the audit and `damaged_files` have found.
 
         Args:
-            removed: The offsets of the segments that the scrub has given up. The audit misses those of a topic in the trash,
-                and the first ones of a linked topic, whose log seems to start with its next segment.
+            removed: The offsets of the segments that the scrub has given up. The audit misses those
+                of a topic in the trash, and the first ones of a linked topic, whose log seems to
+                start with its next segment.
         """
         audit = await read_audit_of(self._session, self._topic)
         misses_removed = audit.misses_segments or is_being_copied(self._topic.configs)

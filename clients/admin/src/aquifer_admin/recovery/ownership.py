@@ -1,4 +1,7 @@
-"""Decides which cluster a rebuild restores, and which stored topics are its own. Clusters may share a bucket and key prefix."""
+"""Decides which cluster a rebuild restores, and which stored topics are its own.
+
+Clusters may share a bucket and key prefix.
+"""
 
 from collections.abc import Collection, Mapping
 from collections.abc import Set as AbstractSet

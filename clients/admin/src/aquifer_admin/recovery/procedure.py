@@ -1,7 +1,7 @@
 """Restores a lost or outdated database from the object store.
 
-`plan` decides what to restore, `preview` works out the result, and `apply` writes it. A rebuild that was interrupted at any point
-is completed by planning and applying it again.
+`plan` decides what to restore, `preview` works out the result, and `apply` writes it. A rebuild
+that was interrupted at any point is completed by planning and applying it again.
 
 `apply` works in stages. It checks that the cluster does not run on another database, and adds the
 stored segments that the database lacks. It then restores topics, settings and group offsets, which
@@ -60,15 +60,18 @@ _LISTING_S = 300.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What to restore. Segments are compared with the database only when they are added, since the steps before may change it.
+    """What to restore. Segments are compared with the database only when they are added, since the
+    steps before may change it.
 
     Attributes:
         topic: Only topics with this name.
         offline: No broker node is running on this database.
         segments: The stored segments that are not known to be another cluster's.
         ownership: The ownership by topic id; empty if no cluster was chosen.
-        restore: The restore of topics, settings and group offsets; None if only segments are restored.
-        metadata_topic: The topic that has held the segment metadata, if PostgreSQL is to replace it.
+        restore: The restore of topics, settings and group offsets; None if only segments are
+            restored.
+        metadata_topic: The topic that has held the segment metadata, if PostgreSQL is to replace
+            it.
         keep_stale: Also append the batches whose keys have been written again since.
     """
 
@@ -133,7 +136,9 @@ async def plan(
     keep_stale: bool = False,
     progress: Progress = unobserved,
 ) -> Plan:
-    """Reads the store and chooses the cluster. Writes nothing. The arguments are the options of `aquifer metadata rebuild`.
+    """Reads the store and chooses the cluster.
+
+    Writes nothing. The arguments are the options of `aquifer metadata rebuild`.
 
     Raises:
         UsageError: The options contradict each other.
@@ -182,7 +187,11 @@ async def plan(
 async def _recorded_gaps(
     metadata: Metadata, restore: ClusterRestore | None, cluster_id: str
 ) -> RecordedGaps:
-    """Returns the gaps in the database. For restored coordinated partitions, the manifest adds its own and says which are accepted. `cluster_id` is the database's."""
+    """Returns the gaps in the database.
+
+    For restored coordinated partitions, the manifest adds its own and says which are accepted.
+    `cluster_id` is the database's.
+    """
     # A new database has no gaps, and a snapshot would make it record a position.
     is_new = restore is not None and restore.result.cluster_id != cluster_id
     recorded = {} if is_new else gaps_by_partition(await metadata.snapshot())
@@ -289,7 +298,9 @@ class _Run:
             await self._restore.take_over(self._metadata, self._storage)
 
     async def retry_refused_segments(self) -> None:
-        """Writes the refused segments again, since the restore may have cancelled the partition deletion that blocked them."""
+        """Writes the refused segments again, since the restore may have cancelled the partition
+        deletion that blocked them.
+        """
         if self._restore is not None and self._refused:
             again = await plan_segments(
                 self._metadata,
@@ -315,7 +326,10 @@ class _Run:
             await complete_segment_rebuild(self._metadata, self._plan.holdings)
 
     async def rebuild_journal(self) -> None:
-        """Rebuilds the journal, as a dry run unless the cluster has been restored. Brokers and coordinators wait for its last write."""
+        """Rebuilds the journal, as a dry run unless the cluster has been restored.
+
+        Brokers and coordinators wait for its last write.
+        """
         if (restore := self._restore) is None or not restore.options.restores_journal:
             return
 
@@ -344,7 +358,10 @@ class _Run:
         )
 
     async def find_settled(self) -> None:
-        """Excludes the offsets below each log start from the losses. A bucket may have received only part of their deletion."""
+        """Excludes the offsets below each log start from the losses.
+
+        A bucket may have received only part of their deletion.
+        """
         if not any(find_losses(self._segments[key]) for key in self._lacking):
             return
         settled = defaultdict(list, {key: list(ranges) for key, ranges in self._settled.items()})

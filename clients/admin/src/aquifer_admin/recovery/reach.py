@@ -51,7 +51,10 @@ def _reach(
     log: RebuiltLog | None,
     settled: Sequence[range],
 ) -> Reach:
-    """Finds one partition's reach, from its `log` in the journal if it is coordinated. `settled` offsets were deleted or given up, and are no gaps."""
+    """Finds one partition's reach, from its `log` in the journal if it is coordinated.
+
+    `settled` offsets were deleted or given up, and are no gaps.
+    """
     topic, topic_id, partition = key
     if log is None:
         gaps: Sequence[range] = without(find_gaps(segments), settled)

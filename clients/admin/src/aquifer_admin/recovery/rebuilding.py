@@ -108,7 +108,8 @@ async def plan_segments(
 ) -> SpooledLists[PartitionKey, PlannedSegment]:
     """Plans an action for each stored segment, by partition.
 
-    With `replaces_topic`, partitions whose metadata is still in the metadata topic count as empty. Only with `lineages` can a segment be late.
+    With `replaces_topic`, partitions whose metadata is still in the metadata topic count as empty.
+    Only with `lineages` can a segment be late.
     """
 
     async def read_known(key: PartitionKey) -> list[segment_pb2.RemoteLogSegmentMetadata]:

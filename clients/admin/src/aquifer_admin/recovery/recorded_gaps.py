@@ -61,7 +61,8 @@ async def find_arrived(
 async def _has_records(storage: Storage, segment: RemoteLogSegmentMetadata, offsets: range) -> bool:
     """Whether a segment holds records at these offsets.
 
-    A segment that was tiered after the loss spans the gap without them. Compaction never passes a gap that is not accepted.
+    A segment that was tiered after the loss spans the gap without them. Compaction never passes a
+    gap that is not accepted.
     """
     with suppress(RemoteResourceNotFoundError, CorruptDataError):
         await storage.manifest(segment)

@@ -34,7 +34,8 @@ async def scrub_topic(
     """Scrubs one partition, or all. A topic in the trash is named by its id.
 
     Raises:
-        PreconditionError: a loss is to be accepted while objects may only seem lost, or while a follower has the records.
+        PreconditionError: a loss is to be accepted while objects may only seem lost, or while a
+            follower has the records.
         AquiferError: the topic does not exist, or every partition failed.
     """
     snapshot = await session.metadata.snapshot()
@@ -79,7 +80,10 @@ async def scrub_topic(
         scrubbed, wal=wal, mirror=mirror, audit=await losses.audit(), accepted=losses.accepted
     )
     if is_being_copied(topic.configs) and (scrubbed.has_loss_to_accept or scrubbed.accepted):
-        notice = f"{name} is a link's copy, so its source may still have the lost records. Before you promote it, {copy_again_remedy(name)}."
+        notice = (
+            f"{name} is a link's copy, so its source may still have the lost records. Before you "
+            f"promote it, {copy_again_remedy(name)}."
+        )
         return replace(scrubbed, notices=[notice])
     return scrubbed
 
@@ -99,7 +103,10 @@ async def _require_no_better_replica(
     partitions: Sequence[TopicIdPartition],
     options: ScrubOptions,
 ) -> None:
-    """Refuses to accept a loss while a follower has the records. Only leaders copy segments, so that follower must lead first."""
+    """Refuses to accept a loss while a follower has the records.
+
+    Only leaders copy segments, so that follower must lead first.
+    """
     if is_coordinated(topic.configs):
         return
     if not (held := await only_on_followers(session, snapshot, topic, partitions)):
@@ -112,8 +119,9 @@ async def _require_no_better_replica(
         for offsets in (gap.offsets for gap in lost if gap.partition == number):
             if shared := range(max(local.start, offsets.start), min(local.stop, offsets.stop)):
                 raise PreconditionError(
-                    f"no loss is accepted, because broker {broker_id} still has offsets {offsets_text(shared)} of"
-                    f" {topic.name}-{number} on its disk; make it the leader (docs/operate/recovery.md#lost-objects), and repeat"
+                    f"no loss is accepted, because broker {broker_id} still has offsets "
+                    f"{offsets_text(shared)} of {topic.name}-{number} on its disk; make it the "
+                    "leader (docs/operate/recovery.md#lost-objects), and repeat"
                 )
 
 

@@ -27,7 +27,10 @@ _REQUEST_S: Final = 60.0
 
 @dataclass(slots=True)
 class _Queue:
-    """The segments of a partition that are yet to be written. `end_offset` is the highest offset of those before them."""
+    """The segments of a partition that are yet to be written.
+
+    `end_offset` is the highest offset of those before them.
+    """
 
     segments: deque[PlannedSegment]
     end_offset: int = -1
@@ -75,7 +78,11 @@ async def write_segments(
 
 
 class _Writer:
-    """Appends segments in bulk. Whatever the service does not take that way is written singly, which yields the exact rejections."""
+    """Appends segments in bulk.
+
+    Whatever the service does not take that way is written singly, which yields the exact
+    rejections.
+    """
 
     def __init__(self, peer: Metadata, advance: Advance) -> None:
         self.refused: dict[str, str] = {}

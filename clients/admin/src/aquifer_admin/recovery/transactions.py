@@ -32,7 +32,10 @@ async def end_hanging(
     ]
     if not addresses:
         raise PreconditionError(
-            "no broker node with remote storage is running; for Apache Kafka and other brokers, use kafka-transactions.sh abort",
+            (
+                "no broker node with remote storage is running; for Apache Kafka and other "
+                "brokers, use kafka-transactions.sh abort"
+            ),
             reason=ErrorReason.NOT_READY,
         )
     partitions, errors = [], []

@@ -23,7 +23,10 @@ _COPIED: Final = ("BROKER_NOT_TOLD", "LOCAL_RETENTION_DUE", "LOCAL_RETENTION_NOT
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
-    """Why a range of offsets is as it is. Show `finding` and `text`: `question` is `unreadable` for healthy data too."""
+    """Why a range of offsets is as it is.
+
+    Show `finding` and `text`: `question` is `unreadable` for healthy data too.
+    """
 
     partition: int
     question: str

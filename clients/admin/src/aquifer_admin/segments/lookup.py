@@ -39,7 +39,9 @@ async def find_segment(
 async def find_manifest(
     session: Session, metadata: RemoteLogSegmentMetadata
 ) -> StoredSegment | None:
-    """Reads a segment's manifest; None if the store lacks it, because the copy is incomplete or metadata and store disagree."""
+    """Reads a segment's manifest; None if the store lacks it, because the copy is incomplete or
+    metadata and store disagree.
+    """
     try:
         return await session.storage.manifest(metadata)
     except RemoteResourceNotFoundError:

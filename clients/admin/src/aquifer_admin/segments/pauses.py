@@ -31,7 +31,10 @@ class Switched:
 
     @property
     def is_done(self) -> bool:
-        """Whether the change is in force everywhere, and stays so. A partition of a paused topic stays paused until the topic is resumed."""
+        """Whether the change is in force everywhere, and stays so.
+
+        A partition of a paused topic stays paused until the topic is resumed.
+        """
         # Where pauses are only in memory, a restart cannot undo a resume.
         is_lasting = self.durable or not self.paused
         return (

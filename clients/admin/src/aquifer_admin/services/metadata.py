@@ -449,7 +449,9 @@ class Metadata(Peer):
         return [convert.segment_event_from_pb(event, segment_id) for event in response.events]
 
     async def remote_partitions(self, topic: str) -> dict[TopicIdPartition, bool]:
-        """Lists the tiered partitions of all clusters under a topic name (empty: any), with whether each has segments."""
+        """Lists the tiered partitions of all clusters under a topic name (empty: any), with whether
+        each has segments.
+        """
         rows = await self.list_remote_partitions(topic=topic)
         return {convert.tip_from_pb(row.partition): row.has_segments for row in rows}
 

@@ -52,7 +52,10 @@ async def adopt_store(session: Session, typed: str, *, force: bool = False) -> A
 
 
 async def _location_of(storage: Storage) -> str:
-    """Returns a storage service's location; empty if it does not answer. That is usual here, because a service that refuses its store at its start exits."""
+    """Returns a storage service's location; empty if it does not answer.
+
+    That is usual here, because a service that refuses its store at its start exits.
+    """
     try:
         return (await storage.get_capabilities()).location
     except AquiferError:

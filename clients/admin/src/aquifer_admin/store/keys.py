@@ -38,7 +38,9 @@ class References:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyUsage:
-    """What needs each key. `active` has the keys that any storage service wrote with before or after the count, and `unexamined` a sentence for each place that may need others."""
+    """What needs each key. `active` has the keys that any storage service wrote with before or
+    after the count, and `unexamined` a sentence for each place that may need others.
+    """
 
     active: list[str]
     references: list[References]
@@ -78,7 +80,10 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
 
 
 async def require_known_key(session: Session, key_id: str) -> None:
-    """Raises `UsageError` if the rings lack the key. Nothing needs a misspelt one, which says nothing about the key that was meant."""
+    """Raises `UsageError` if the rings lack the key.
+
+    Nothing needs a misspelt one, which says nothing about the key that was meant.
+    """
     answers = await in_parallel(storage.get_capabilities() for storage in session.storage_replicas)
     known = sorted({each for answer in answers for each in answer.key_ids})
     if known and key_id not in known:
@@ -90,8 +95,9 @@ async def require_nothing_encrypted(session: Session) -> None:
     async with session.storage.list_key_references.within(_WHOLE_STORE_S).open() as references:
         async for reference in references:
             raise PreconditionError(
-                f"objects such as {reference.object_key} are encrypted, and no service without the key ring can read them;"
-                " see `aquifer keys usage`. To make their records unreadable on purpose, add --force"
+                f"objects such as {reference.object_key} are encrypted, and no service without "
+                "the key ring can read them; see `aquifer keys usage`. To make their records "
+                "unreadable on purpose, add --force"
             )
 
 
@@ -127,13 +133,19 @@ async def rewrap_key(
 
 
 async def rewrap_trash(session: Session, key_id: str) -> int:
-    """Rewraps the segments in the trash, and returns their number. Call it after `rewrap_key`, since segments move there."""
+    """Rewraps the segments in the trash, and returns their number.
+
+    Call it after `rewrap_key`, since segments move there.
+    """
     response = await session.storage.rewrap_trash.within(_WHOLE_STORE_S)(key_id=key_id)
     return response.rewrapped
 
 
 async def _active_keys(session: Session) -> tuple[set[str], list[str]]:
-    """Asks the replicas in `--storage`, and all others that report to the metadata service. Also returns a sentence for each that was missed."""
+    """Asks the replicas in `--storage`, and all others that report to the metadata service.
+
+    Also returns a sentence for each that was missed.
+    """
     named = (await session.by_address()).storage_replicas
     active = set(await in_parallel(map(_active_key, named)))
     try:

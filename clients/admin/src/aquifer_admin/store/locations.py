@@ -31,8 +31,9 @@ def choose_location(typed: str, served: Mapping[str, str], bound: str | None) ->
             return meant.pop()
         theirs = ", ".join(f"{address} has {location}" for address, location in served.items())
         raise _refusal(
-            f"no storage service that answers has exactly {quotable(typed)}: {theirs}. Give one of these,"
-            " or add --force to adopt the store of a service that is stopped; those on other stores then stop copying and deleting"
+            f"no storage service that answers has exactly {quotable(typed)}: {theirs}. Give one "
+            "of these, or add --force to adopt the store of a service that is stopped; those on "
+            "other stores then stop copying and deleting"
         )
     location = complete_location(typed)
     if bound and bound != location and _means(location, bound) and _LOCATION.fullmatch(bound):

@@ -135,7 +135,10 @@ _NODES_ONLY = "applies only to broker nodes, and this deployment has none"
 
 
 class StrictCommand(PlainCommand):
-    """Refuses an option that is given twice with different values, unless it takes a list. Typer would keep the last one."""
+    """Refuses an option that is given twice with different values, unless it takes a list.
+
+    Typer would keep the last one.
+    """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         single = {option.name: option for option in self.get_params(ctx) if not option.multiple}
@@ -212,7 +215,10 @@ def command[**P](
 
 
 def _check_choice(arguments: Mapping[str, Any]) -> None:
-    """Refuses an empty topic or id in a command that needs consent. A script's unset variable would choose all topics, or the wrong one."""
+    """Refuses an empty topic or id in a command that needs consent.
+
+    A script's unset variable would choose all topics, or the wrong one.
+    """
     if arguments.keys().isdisjoint(_CONSENTS):
         return
     for key, what in (("topic", "topic"), ("topic_id", "topic id")):
@@ -223,7 +229,10 @@ def _check_choice(arguments: Mapping[str, Any]) -> None:
 async def _explained(
     session: Session, work: Awaitable[Report], tool: str | None, *, nodes_only: bool
 ) -> Report:
-    """Runs a command, and explains its result where there are no broker nodes. There it finds nothing to change, so it can run first."""
+    """Runs a command, and explains its result where there are no broker nodes.
+
+    There it finds nothing to change, so it can run first.
+    """
     text = f"{_NODES_ONLY}; for Apache Kafka, use {tool}" if tool else _NODES_ONLY
 
     async def does_not_apply() -> bool:

@@ -1,7 +1,9 @@
-"""Fits a table into a width. It prefers one line per row, and breaks a value only if no line can hold it.
+"""Fits a table into a width. It prefers one line per row, and breaks a value only if no line can
+hold it.
 
-`rich.table.Table` is too slow for a large cluster. Printing 100,000 rows of six short columns into a string buffer takes
-it 45 s of CPU time and 574 MiB, and this module 7 s and 359 MiB (`time.process_time` and peak RSS, AMD EPYC, Python 3.11).
+`rich.table.Table` is too slow for a large cluster. Printing 100,000 rows of six short columns into
+a string buffer takes it 45 s of CPU time and 574 MiB, and this module 7 s and 359 MiB
+(`time.process_time` and peak RSS, AMD EPYC, Python 3.11).
 """
 
 import textwrap

@@ -1,4 +1,7 @@
-"""Reads a new password from a file, standard input or a prompt. No error quotes it, or the file's name, which may be it."""
+"""Reads a new password from a file, standard input or a prompt.
+
+No error quotes it, or the file's name, which may be it.
+"""
 
 import getpass
 import sys

@@ -72,8 +72,9 @@ async def _conversion_notices(metadata: Metadata, name: str) -> tuple[str, ...]:
         return ()
     cancel = shell_arguments(name, options="--unset diskless.enable --unset diskless.mode")
     return (
-        f"{name} is being converted to a coordinated topic; `aquifer why {shell_arguments(name)}` shows what is pending."
-        f" That cannot be undone once it is complete. Until then, `aquifer topics alter {cancel}` cancels it.",
+        f"{name} is being converted to a coordinated topic; `aquifer why {shell_arguments(name)}` "
+        "shows what is pending. That cannot be undone once it is complete. Until then, "
+        f"`aquifer topics alter {cancel}` cancels it.",
     )
 
 

@@ -13,7 +13,10 @@ from aquifer_admin.services.metadata import Metadata, Snapshot
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingStep:
-    """Something that a conversion waits for, in one partition or (None) in all. `for_ms` is the time without progress."""
+    """Something that a conversion waits for, in one partition or (None) in all.
+
+    `for_ms` is the time without progress.
+    """
 
     partition: int | None
     reason: str

@@ -31,7 +31,8 @@ async def create_topic(
     snapshot = await metadata.snapshot()
     if kind not in (None, Kind.COORDINATED) and are_all_stateless(snapshot.brokers):
         raise InvalidConfigurationError(
-            f"a {kind} topic needs disks, and every broker is stateless; use --kind coordinated, or add a broker with a disk"
+            f"a {kind} topic needs disks, and every broker is stateless; use --kind coordinated, "
+            "or add a broker with a disk"
         )
     result = await metadata.create_topic(new, topic_id, validate_only=validate_only)
     if result.reason or result.topic is None:

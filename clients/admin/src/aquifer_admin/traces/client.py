@@ -23,7 +23,10 @@ class TraceQueries:
     def __init__(
         self, endpoint: str, *, timeout_s: float = 5.0, token_file: Path | None = None
     ) -> None:
-        """`endpoint` is the collector's OTLP endpoint, as `http://host:port` or `host:port`. A secured cluster's collector needs `token_file`."""
+        """`endpoint` is the collector's OTLP endpoint, as `http://host:port` or `host:port`.
+
+        A secured cluster's collector needs `token_file`.
+        """
         self._address = endpoint.removeprefix("http://").rstrip("/")
         self._timeout_s = timeout_s
         self._token_file = token_file

@@ -49,7 +49,9 @@ RELATED: Final[Query[str, list[RelatedTrace]]] = Query(
 
 
 def proof_of(token_file: Path) -> str:
-    """Returns a digest that shows the collector that the caller has a token. The token itself is never sent without TLS.
+    """Returns a digest that shows the collector that the caller has a token.
+
+    The token itself is never sent without TLS.
 
     Raises:
         InvalidConfigurationError: the file cannot be read.

@@ -120,8 +120,9 @@ def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
         )
     if state.grace_ms:
         return (
-            f"Deleted topics, and the deleted records of tiered and diskless topics, stay in the trash for {as_duration(state.grace_ms)}."
-            " Retention and DeleteRecords in other topics are final."
+            "Deleted topics, and the deleted records of tiered and diskless topics, stay in the "
+            f"trash for {as_duration(state.grace_ms)}. Retention and DeleteRecords in other "
+            "topics are final."
         )
     return f"Deletions are final, because {GRACE_VARIABLE} is 0."
 
@@ -177,7 +178,10 @@ async def hint_for(session: Session, name: str) -> str | None:
         )
     pages = await session.storage.list_trash(topic=name)
     if any(page.entries for page in pages):
-        return f"topic {name!r} does not exist, but the trash has segments of it; {restore_command(name)} gives them a new topic"
+        return (
+            f"topic {name!r} does not exist, but the trash has segments of it; "
+            f"{restore_command(name)} gives them a new topic"
+        )
     return None
 
 
@@ -198,7 +202,10 @@ def nothing_in_trash(name: str, topic_id: str | None) -> RemoteResourceNotFoundE
 async def _with_logs(
     session: Session, snapshot: Snapshot, topics: Sequence[DeletedTopic]
 ) -> list[DeletedTopic]:
-    """Adds what the leaders of hidden topics know. The metadata service has only the offsets of the last audit or checkpoint."""
+    """Adds what the leaders of hidden topics know.
+
+    The metadata service has only the offsets of the last audit or checkpoint.
+    """
     hidden = {each.topic_id: snapshot.hosted(KafkaUuid.parse(each.topic_id)) for each in topics}
     partitions = (where for info in hidden.values() if info for where in partitions_of(info))
     logs = await describe_leaders(session, snapshot, partitions)
@@ -219,7 +226,10 @@ async def _with_logs(
 
 
 def _in_place(starts: Starts, moved: DeletedSegments | None) -> DeletedSegments:
-    """Leaves out the records that have `moved` to the store's trash. A database from a backup still lists their segments."""
+    """Leaves out the records that have `moved` to the store's trash.
+
+    A database from a backup still lists their segments.
+    """
     recorded, offsets = starts.recorded, starts.offsets
     stored_bytes = recorded.size_bytes
     if (log := starts.log) and starts.untiered:

@@ -1,4 +1,6 @@
-"""The deleted records that are not in the store's trash: those in segments that their topics still have, and those that await tiering."""
+"""The deleted records that are not in the store's trash: those in segments that their topics still
+have, and those that await tiering.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -61,7 +63,9 @@ class Starts:
 
 
 async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> list[Starts]:
-    """Returns the tiered partitions of the topics with a name or, without one, all that have deleted records in place."""
+    """Returns the tiered partitions of the topics with a name or, without one, all that have
+    deleted records in place.
+    """
     recorded = await _read_recorded(session.metadata, name)
     asked = [key for key, e in recorded.items() if name or e.tiered_offset < e.log_start_offset]
     logs = await describe_leaders(session, snapshot, asked)

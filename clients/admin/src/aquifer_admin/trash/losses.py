@@ -84,7 +84,8 @@ class Loss:
         records: Deleted at once.
         final_records: Those of them that do not go to the trash.
         compactable_records: Records that become subject to compaction.
-        unknown_partitions: Partitions whose records may not all be counted, because their leader did not list all their segments.
+        unknown_partitions: Partitions whose records may not all be counted, because their leader
+            did not list all their segments.
         crowded_brokers: Those with a replica on a disk that is nearly full.
     """
 
@@ -117,7 +118,10 @@ class Loss:
             else:
                 texts.append(f"{kept.format('them')}.")
             texts += (
-                f"But broker {number} has a disk that is nearly full, and may erase its copy of untiered records at once."
+                (
+                    f"But broker {number} has a disk that is nearly full, and may erase its copy "
+                    "of untiered records at once."
+                )
                 for number in self.crowded_brokers
             )
         if self.compactable_records:
@@ -127,13 +131,17 @@ class Loss:
             )
         if self.unknown_partitions:
             texts.append(
-                f"It may delete records of {counted(self.unknown_partitions, 'partition')} of {self.topic} that could not be counted."
+                f"It may delete records of {counted(self.unknown_partitions, 'partition')} of "
+                f"{self.topic} that could not be counted."
             )
         return " ".join(texts) or None
 
 
 async def change_text(session: Session, name: str, changes: Sequence[ConfigChange]) -> str | None:
-    """Returns what a change of configs deletes at once; None if nothing. A change that will be refused deletes nothing."""
+    """Returns what a change of configs deletes at once; None if nothing.
+
+    A change that will be refused deletes nothing.
+    """
     snapshot = await session.metadata.snapshot()
     topic = next((topic for topic in snapshot.topics if topic.name == name), None)
     if topic is None or not any(_DELETING_KEYS.fullmatch(change.key) for change in changes):
@@ -165,7 +173,9 @@ async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
 async def _loss_by_change(
     session: Session, snapshot: Snapshot, topic: TopicInfo, configs: Mapping[str, str]
 ) -> Loss | None:
-    """Returns what a topic loses if it gets these configs; None, without asking a broker, if they keep at least as much."""
+    """Returns what a topic loses if it gets these configs; None, without asking a broker, if they
+    keep at least as much.
+    """
     defaults = await read_topic_defaults(session.metadata, snapshot)
     before, after = retention_of(topic.configs, defaults), retention_of(configs, defaults)
     old, new = (Limit() if each[EXPIRATION_PAUSED] else each.total for each in (before, after))
@@ -246,7 +256,10 @@ async def _earlier_deletions_text(
     else:
         return None
     limit = f" within {as_duration(after)}" if after else ""
-    text = f"This can end the grace period of {counted(count, 'deleted record')} of {topic.name}{limit}. That cannot be undone."
+    text = (
+        f"This can end the grace period of {counted(count, 'deleted record')} of "
+        f"{topic.name}{limit}. That cannot be undone."
+    )
     return text if count else None
 
 

@@ -43,7 +43,10 @@ async def await_arrivals(metadata: Metadata, name: str, topic_id: str | None) ->
         return sum(count for key, count in answer.segments.items() if topic_id in (None, key))
 
     if left := await while_it_changes(count):
-        return f"{counted(left, 'deleted segment')} that a manager or Apache Kafka has yet to move to the trash; see `aquifer status`"
+        return (
+            f"{counted(left, 'deleted segment')} that a manager or Apache Kafka has yet to move "
+            "to the trash; see `aquifer status`"
+        )
     return None
 
 
@@ -64,7 +67,9 @@ async def restore_records(
     reasons: Collection[str] = (),
     progress: Progress = unobserved,
 ) -> TrashRequest:
-    """Has a topic's deleted records given to a new topic, and returns the finished request. A repeated call follows the first one.
+    """Has a topic's deleted records given to a new topic, and returns the finished request.
+
+    A repeated call follows the first one.
 
     Raises:
         RemoteResourceNotFoundError: The trash has no such records.
@@ -90,7 +95,10 @@ async def restore_records(
     sources += (each for each in continued if topic_id in (None, each))
     meant = sources[:1] or [topic_id or "", *(str(each.where.topic_id) for each in trash.starts)]
     elsewhere = [
-        f"an unfinished restore may have taken records of {name!r}; finish it with `aquifer trash restore {shell_arguments(each.name)}`"
+        (
+            f"an unfinished restore may have taken records of {name!r}; finish it with "
+            f"`aquifer trash restore {shell_arguments(each.name)}`"
+        )
         for each in reserved
         if each.restored_from in meant and each.name != new_name
     ]
@@ -113,7 +121,10 @@ async def restore_records(
 
 
 def to_erase(trash: Trash, topic_id: str | None) -> Trash:
-    """Returns the part of a listing that may be erased. Another cluster's segments are included only by their topic id."""
+    """Returns the part of a listing that may be erased.
+
+    Another cluster's segments are included only by their topic id.
+    """
     topics = [topic for topic in trash.topics if topic_id in (None, topic.topic_id)]
     rows = [row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)]
     starts = [each for each in trash.starts if topic_id in (None, str(each.where.topic_id))]

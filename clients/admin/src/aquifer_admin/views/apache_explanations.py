@@ -48,7 +48,10 @@ class _Evidence:
     def answer(
         self, question: str, reason: str, text: str, offsets: range, task: int = 0
     ) -> Explanation:
-        """Builds an explanation from the names of a `WhyQuestion` and a `WhyReason`. Adds the failures of a `KafkaTask` if one is given."""
+        """Builds an explanation from the names of a `WhyQuestion` and a `WhyReason`.
+
+        Adds the failures of a `KafkaTask` if one is given.
+        """
         message = manager_pb2.Explanation(
             question=manager_pb2.WhyQuestion.Value(f"WHY_QUESTION_{question}"),
             reason=manager_pb2.WhyReason.Value(f"WHY_REASON_{reason}"),
@@ -154,7 +157,10 @@ def _still_local(facts: _Evidence) -> Iterator[Explanation]:
     reason, text = "ACTIVE_SEGMENT", "it is the active segment; only rolled segments are copied"
     if facts.log.reported is None:
         reason = "SEGMENTS_UNKNOWN"
-        text = "these records are not copied yet. The leader's plugin does not report whether their segments have rolled"
+        text = (
+            "these records are not copied yet. The leader's plugin does not report whether their "
+            "segments have rolled"
+        )
     if log.future_timestamp_ms:
         text += f". It has a record dated {as_time(log.future_timestamp_ms)}, so it may roll only once it is full"
     elif settings is not None:
@@ -181,7 +187,10 @@ def _copied_but_local(facts: _Evidence, offsets: range) -> Iterator[Explanation]
         text = "it is past local retention; the broker's next check deletes it (log.retention.check.interval.ms)"
         yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_DUE", text, offsets[:count])
     if kept and offsets[count:]:
-        text = f"it is remote, and local retention is {limit.text}. That stops at the segment at offset {kept.start_offset}: {facts.age(kept)}"
+        text = (
+            f"it is remote, and local retention is {limit.text}. That stops at the segment at "
+            f"offset {kept.start_offset}: {facts.age(kept)}"
+        )
         yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_NOT_REACHED", text, offsets[count:])
 
 
@@ -247,7 +256,10 @@ def _why_kept(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[str,
     if segment.state != FINISHED or segment.end_offset < facts.offsets.log_start_offset:
         return None
     if segment not in facts.retained:
-        text = "an election has given up some of its records, and it stays until the log start has passed its leader epoch"
+        text = (
+            "an election has given up some of its records, and it stays until the log start has "
+            "passed its leader epoch"
+        )
         return "NOT_IN_LINEAGE", text
     return _why_retained(facts, segment)
 
@@ -269,7 +281,10 @@ def _why_retained(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[
 
 
 async def _readability(session: Session, facts: _Evidence, offset: int) -> Explanation:
-    """Explains where an offset is read from, or why it cannot be read. UNREADABLE names the question, not the verdict."""
+    """Explains where an offset is read from, or why it cannot be read.
+
+    UNREADABLE names the question, not the verdict.
+    """
     log, at = facts.offsets, range(offset, offset + 1)
     held = [segment for segment in facts.holding(offset) if segment.state == FINISHED]
     if offset < log.log_start_offset:

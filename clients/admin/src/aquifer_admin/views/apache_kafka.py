@@ -109,7 +109,10 @@ class ApacheView:
         return await ask_group_offsets(self._session, topic.name)
 
     def log_usage(self, where: TopicIdPartition) -> dict[int, LogUsage]:
-        """Returns a partition's usage by broker. Without a report, the untiered bytes are estimated from the whole local log."""
+        """Returns a partition's usage by broker.
+
+        Without a report, the untiered bytes are estimated from the whole local log.
+        """
         log = self._logs[where]
         if (offsets := log.offsets) is None:
             return {}

@@ -28,7 +28,10 @@ class ClusterView(Protocol):
         """Whether the topic's configs and in-sync replicas are known. For Apache Kafka that takes `--bootstrap`."""
 
     def why_segments_unknown(self, topic: TopicInfo) -> str | None:
-        """Returns a clause if the metadata service does not keep the topic's segments. What it lists then proves nothing."""
+        """Returns a clause if the metadata service does not keep the topic's segments.
+
+        What it lists then proves nothing.
+        """
 
     async def settings(self, topic: TopicInfo) -> list[Setting]:
         """Lists all settings of a topic whose settings are known, with their sources."""

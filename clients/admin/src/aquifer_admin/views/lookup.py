@@ -43,7 +43,10 @@ async def read_clusters(
     *,
     logs: bool = True,
 ) -> Clusters:
-    """Reads all clusters, unless the caller has the broker nodes' `snapshot`. See `read_apache` for the other arguments."""
+    """Reads all clusters, unless the caller has the broker nodes' `snapshot`.
+
+    See `read_apache` for the other arguments.
+    """
     snapshot = snapshot or await session.metadata.snapshot()
     return Clusters(session, snapshot, await read_apache(session, snapshot, topic, logs=logs))
 

@@ -51,10 +51,12 @@ async def count_by_plugin(
         )
     if unknown:
         notices.append(
-            f"The segments of other plugins are unknown, because {unknown[0].why_segments_unknown}. Aquifer's are counted in its store."
+            "The segments of other plugins are unknown, because "
+            f"{unknown[0].why_segments_unknown}. Aquifer's are counted in its store."
         )
     elif not clusters.apache.clusters:
         notices.append(
-            "No broker of Apache Kafka reports here. The segments of a cluster with Kafka's own metadata manager are unknown without --bootstrap."
+            "No broker of Apache Kafka reports here. The segments of a cluster with Kafka's own "
+            "metadata manager are unknown without --bootstrap."
         )
     return sorted(counts.values(), key=lambda row: row.topic), notices

@@ -1,4 +1,6 @@
-"""Lists the remote segments of any cluster: from the metadata service, or from the store if the service does not keep them."""
+"""Lists the remote segments of any cluster: from the metadata service, or from the store if the
+service does not keep them.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -92,7 +94,10 @@ async def find_sources(
     ids = sorted({str(where.topic_id) for where in partitions})
     if unseen := set(ids) - reasons.keys():
         unseen -= {str(where.topic_id) for where in await session.metadata.remote_partitions(name)}
-        text = f"the metadata service has no record of topic {name}, as when Apache Kafka keeps the segment metadata itself"
+        text = (
+            f"the metadata service has no record of topic {name}, as when Apache Kafka keeps the "
+            "segment metadata itself"
+        )
         reasons |= dict.fromkeys(unseen, text)
     return SegmentSources(
         name=name,

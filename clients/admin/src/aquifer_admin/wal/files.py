@@ -43,7 +43,9 @@ async def scrub_wal(
     shallow: bool,
     referenced: Mapping[WalFileId, set[TopicIdPartition]],
 ) -> list[DamagedFile]:
-    """Finds missing and corrupt files among those that the partitions need according to metadata, and the `referenced` ones."""
+    """Finds missing and corrupt files among those that the partitions need according to metadata,
+    and the `referenced` ones.
+    """
     cluster_id = (await session.metadata.describe_wal()).cluster_id
     namespace = wal_namespace(cluster_id) if coordinated else cluster_id
     files_of = needed_files if coordinated else _pinned_files

@@ -56,7 +56,10 @@ async def leader_pins(session: Session) -> list[Pin]:
 
 
 async def coordinated_pins(session: Session, topic_id: str = "") -> list[Pin]:
-    """Lists the pins of one coordinated topic, or of all. Their files are not counted, because only the store lists them."""
+    """Lists the pins of one coordinated topic, or of all.
+
+    Their files are not counted, because only the store lists them.
+    """
     return [pin_from_pb(pin, None) for pin in await read_pins(session, topic_id)]
 
 

@@ -10,7 +10,8 @@ from aquifer_admin.services.peer import Role
 
 
 def findings(services: Sequence[ServiceState], health: Health | None) -> list[Finding]:
-    """Merges the findings about the cluster's `services` into those of `health`, which is older because an outage delays it.
+    """Merges the findings about the cluster's `services` into those of `health`, which is older
+    because an outage delays it.
 
     A check that failed because its service is down, or unused, is left out.
     """

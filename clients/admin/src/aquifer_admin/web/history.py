@@ -24,7 +24,10 @@ class Point(NamedTuple):
 
 
 class TrafficHistory:
-    """Adds up the brokers' periods. It also remembers them, so that those of a broker that has stopped stay. Calls must not overlap."""
+    """Adds up the brokers' periods.
+
+    It also remembers them, so that those of a broker that has stopped stay. Calls must not overlap.
+    """
 
     def __init__(self) -> None:
         # By start, and then by the broker's id and its own start.
@@ -32,7 +35,10 @@ class TrafficHistory:
         self._since_ms: int | None = None
 
     def add(self, brokers: Mapping[int, RecentTraffic], now_ms: int) -> list[Point]:
-        """Takes a reading, and returns the points of the last hour, oldest first. There are none if no broker has reported."""
+        """Takes a reading, and returns the points of the last hour, oldest first.
+
+        There are none if no broker has reported.
+        """
         if not (period_ms := max((traffic.period_ms for traffic in brokers.values()), default=0)):
             return []
         for broker_id, traffic in brokers.items():

@@ -62,7 +62,11 @@ class Brokers:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
-    """Where the records of all topics are, how fast they arrive, and what that costs. A total is None if no topic's is known, and `remote_bytes` also if Kafka keeps segment metadata itself."""
+    """Where the records of all topics are, how fast they arrive, and what that costs.
+
+    A total is None if no topic's is known, and `remote_bytes` also if Kafka keeps segment metadata
+    itself.
+    """
 
     extents: Extents
     costs: Costs
@@ -75,9 +79,12 @@ class Usage:
 
 
 class Queries(AbstractAsyncContextManager["Queries"]):
-    """Runs and caches the console's queries. An async context manager. No query raises: a failure is the `error` of its reading.
+    """Runs and caches the console's queries.
 
-    A stale result is withheld if it says that something works, or how far a group has come. Sizes and lists stay, with their age.
+    An async context manager. No query raises: a failure is the `error` of its reading.
+
+    A stale result is withheld if it says that something works, or how far a group has come. Sizes
+    and lists stay, with their age.
     """
 
     def __init__(self, session: Session, prices: Prices) -> None:
@@ -116,7 +123,10 @@ class Queries(AbstractAsyncContextManager["Queries"]):
         return rows
 
     async def outage(self) -> Reading[list[Finding]]:
-        """Lists the findings about the services that the cluster needs. Unlike `health`, it is cheap enough for every page."""
+        """Lists the findings about the services that the cluster needs.
+
+        Unlike `health`, it is cheap enough for every page.
+        """
         reading = await self.services()
         services = reading.value or []
         if await self.read_replica():

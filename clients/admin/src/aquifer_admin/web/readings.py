@@ -1,4 +1,6 @@
-"""Results of queries, shared by all visitors, so that open pages add little load and a slow service delays none for long."""
+"""Results of queries, shared by all visitors, so that open pages add little load and a slow service
+delays none for long.
+"""
 
 import asyncio
 from collections import OrderedDict

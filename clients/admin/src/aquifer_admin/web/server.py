@@ -45,7 +45,8 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
     """Serves the console in the block, and yields its URL. No service has to be up.
 
     Raises:
-        InvalidConfigurationError: the address cannot be listened on or would be exposed, or a credential cannot be read.
+        InvalidConfigurationError: the address cannot be listened on or would be exposed, or a
+            credential cannot be read.
     """
     _check_exposure(settings, has_sign_in=session.options.token_file is not None)
     tls = https_context(*settings.https) if settings.https else None

@@ -44,7 +44,9 @@ def render(
     is_measuring: bool = False,
     **values: Any,
 ) -> web.Response:
-    """A page. It reloads itself while a `Reading` among the values is missing or outdated, while it `is_measuring` traffic, or with `?live`."""
+    """A page. It reloads itself while a `Reading` among the values is missing or outdated, while it
+    `is_measuring` traffic, or with `?live`.
+    """
     site = request.app[SITE]
     readings = [value for value in values.values() if isinstance(value, Reading)]
     age_ms = max((reading.age_ms for reading in readings), default=None)

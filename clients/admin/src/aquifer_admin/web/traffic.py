@@ -50,7 +50,9 @@ _FIELDS: Final = len(_Mark._fields)
 
 
 class _Sample(NamedTuple):
-    """A topic at one reading. `marks` has the fields of each partition's `_Mark` in turn: 3 MB for 100,000 partitions."""
+    """A topic at one reading. `marks` has the fields of each partition's `_Mark` in turn: 3 MB for
+    100,000 partitions.
+    """
 
     at_ms: int
     marks: Sequence[int]
@@ -101,7 +103,10 @@ class TrafficMeter:
         return Traffic(topics=rates, pending=pending, total=total)
 
     def _recent(self, topic: TopicExtents, now_ms: int) -> list[_Sample]:
-        """Returns the samples from the last one that is a window old. A topic that has begun since the last reading was empty then."""
+        """Returns the samples from the last one that is a window old.
+
+        A topic that has begun since the last reading was empty then.
+        """
         samples = self._samples.get(topic.topic_id, [])
         if not samples and self._last_ms is not None and _began_after(topic, self._last_ms):
             empty = _Mark(self._last_ms, 0, 0, 0)
@@ -113,7 +118,10 @@ class TrafficMeter:
 
 
 def _began_after(topic: TopicExtents, at_ms: int) -> bool:
-    """Whether all records are newer. A topic also appears with old ones, as when it is restored or Kafka begins to tier it."""
+    """Whether all records are newer.
+
+    A topic also appears with old ones, as when it is restored or Kafka begins to tier it.
+    """
     return all(
         partition.log is not None
         and partition.start_offset == 0
@@ -141,7 +149,10 @@ def _baseline(samples: Sequence[_Sample], index: int) -> _Mark | None:
 
 
 def _rate(partition: PartitionExtents, old: _Mark | None, new: _Mark) -> Rate | None:
-    """The bytes are exact unless segments have left the local log meanwhile. Then the records count at their average size."""
+    """The bytes are exact unless segments have left the local log meanwhile.
+
+    Then the records count at their average size.
+    """
     if old is None or (window_ms := new.at_ms - old.at_ms) < _SHORTEST_WINDOW_MS:
         return None
     records = max(0, new.end_offset - old.end_offset)

@@ -81,7 +81,10 @@ class Visitors:
         self._sign_ins.pop(_digest(cookie), None)
 
     async def _checks_tokens(self) -> bool:
-        """Whether the service refuses unknown tokens. One with TLS and no identities serves every token, so its answer proves nothing."""
+        """Whether the service refuses unknown tokens.
+
+        One with TLS and no identities serves every token, so its answer proves nothing.
+        """
         if not self._is_enforcing:
             self._is_enforcing = not await self._may_view(secrets.token_hex(32))
         return self._is_enforcing

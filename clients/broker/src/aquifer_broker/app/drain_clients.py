@@ -22,7 +22,9 @@ async def send_clients_away(
     is_stateless: bool,
     has_homes: Callable[[], bool],
 ) -> None:
-    """Drains the clients of a stateless broker, or of a cluster with homes. It returns early if no other broker runs, or `skip_grace` is set.
+    """Drains the clients of a stateless broker, or of a cluster with homes.
+
+    It returns early if no other broker runs, or `skip_grace` is set.
 
     Busy clients get NOT_LEADER_OR_FOLLOWER. Quiet ones refresh their metadata when a connection
     ends, and this broker may be the only one that they know. So a broker whose address may never

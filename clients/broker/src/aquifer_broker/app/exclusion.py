@@ -31,13 +31,15 @@ _METADATA_VERSION: Final = 7
 class Exclusion:
     """Decides when this broker refuses clients. The owner enters `loop`.
 
-    A broker that is cut off would go on naming itself as the leader ("home") of its coordinated partitions while its WAL files get too old to commit. It
-    cannot learn where clients should go, so it closes their connections. While the service is down for
-    all, no lease expires, and the other brokers still list this one.
+    A broker that is cut off would go on naming itself as the leader ("home") of its coordinated
+    partitions while its WAL files get too old to commit. It cannot learn where clients should go,
+    so it closes their connections. While the service is down for all, no lease expires, and the
+    other brokers still list this one.
 
-    If those are silent too, this broker is probably cut off with its zone, but it may be the last one left. So if it can still serve
-    a partition, it refuses clients only for long enough that those with another broker have gone. The same holds if
-    the other brokers had lost their leases before, since they may be back without this one's knowledge.
+    If those are silent too, this broker is probably cut off with its zone, but it may be the last
+    one left. So if it can still serve a partition, it refuses clients only for long enough that
+    those with another broker have gone. The same holds if the other brokers had lost their leases
+    before, since they may be back without this one's knowledge.
 
     Attributes:
         is_active: Whether requests must be refused.
@@ -111,7 +113,10 @@ class Exclusion:
                 connection.abort()  # Its requests may be waiting for what is cut off.
 
     async def _ask_witnesses(self) -> None:
-        """Asks a few other brokers. The round is silent if all of other racks are or, without such brokers, if most are."""
+        """Asks a few other brokers.
+
+        The round is silent if all of other racks are or, without such brokers, if most are.
+        """
         witnesses = rack_alternated(self._view.live_brokers(but=self._node_id))[:_WITNESSES]
         self._silent = set()
         await asyncio.gather(*(self._ask(broker.broker_id) for broker in witnesses))

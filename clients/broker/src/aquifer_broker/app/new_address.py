@@ -1,7 +1,7 @@
 """Keeps a broker out of the cluster while DNS caches may give clients its former address.
 
-A client that dials a silent address waits for its connection time-out. A broker that has not registered is in no Metadata
-response, and has no homes, groups, transactions or leadership.
+A client that dials a silent address waits for its connection time-out. A broker that has not
+registered is in no Metadata response, and has no homes, groups, transactions or leadership.
 """
 
 import asyncio
@@ -30,8 +30,9 @@ async def wait_for_dns_caches(
 ) -> list[str]:
     """Waits if this broker's name may have moved, but only while other brokers run.
 
-    It returns the name and its addresses on this machine, each with the port. The roster must keep them for the next start.
-    It judges by the inter-broker listener, because other listeners' names may resolve only where their clients are.
+    It returns the name and its addresses on this machine, each with the port. The roster must keep
+    them for the next start. It judges by the inter-broker listener, because other listeners' names
+    may resolve only where their clients are.
     """
     listeners = {listener.name: listener for listener in config.advertised_listeners}
     listener = listeners.get(config.security.inter_broker.name, config.advertised_listeners[0])

@@ -383,7 +383,10 @@ class BrokerNode:
         self.stopping.set()
 
     def _stop_on_failure_of(self, logs: LogManager) -> None:
-        """Stops the broker when a log dir fails. The dir stays offline until a restart, which costs a stateless broker nothing."""
+        """Stops the broker when a log dir fails.
+
+        The dir stays offline until a restart, which costs a stateless broker nothing.
+        """
         loop = asyncio.get_running_loop()
 
         def from_any_thread(path: Path) -> None:

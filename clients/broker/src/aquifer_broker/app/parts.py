@@ -158,7 +158,11 @@ def peer_network(
 
 
 def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> CoordinatedMarkers | None:
-    """Builds the sender of coordinated partitions' markers. Any broker may coordinate a transaction with coordinated partitions, even one without remote storage."""
+    """Builds the sender of coordinated partitions' markers.
+
+    Any broker may coordinate a transaction with coordinated partitions, even one without remote
+    storage.
+    """
     if (channel := base.metadata_channel) is None:
         return None
     connections = starting.push_async_exit(AsyncExitStack())

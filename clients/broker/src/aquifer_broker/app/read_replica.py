@@ -56,7 +56,10 @@ class ReadReplica:
     broker_log_address: str
 
     async def follow_topics(self, running: AsyncExitStack) -> None:
-        """Starts following the source's topics, once the broker is registered. It has the source's topics on return, unless the source is unavailable."""
+        """Starts following the source's topics, once the broker is registered.
+
+        It has the source's topics on return, unless the source is unavailable.
+        """
         with suppress(AquiferError):  # the loop reports it
             await self.topics.follow()
         await running.enter_async_context(self.topics.loop)

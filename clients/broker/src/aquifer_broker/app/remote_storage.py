@@ -139,7 +139,10 @@ class RemoteStorage:
 
 
 def _coordinators(clients: ShardClients) -> dict[str, Dependency]:
-    """The dependency on the owner of each shard. Brokers compare them one by one, so a shard that is down for all moves nothing."""
+    """The dependency on the owner of each shard.
+
+    Brokers compare them one by one, so a shard that is down for all moves nothing.
+    """
 
     async def probe(shard: int) -> None:
         await clients.of(shard).commit((), {})
@@ -153,7 +156,10 @@ def _coordinators(clients: ShardClients) -> dict[str, Dependency]:
 
 
 def _service(base: Foundation, service: str, ask: Callable[..., Awaitable[None]]) -> Dependency:
-    """The dependency of tiering and cold reads on a service. Once the channels have given it up, a short probe confirms that."""
+    """The dependency of tiering and cold reads on a service.
+
+    Once the channels have given it up, a short probe confirms that.
+    """
     is_lost = partial((ClusterIdentity.current() or ClusterIdentity()).peers.outage, service)
     probe = partial(ask, base.config, base.view.cluster_id or "")
     return Dependency(lambda: bool(is_lost()), lambda: probe(0.75 if is_lost() else 2.0))

@@ -109,8 +109,8 @@ class BrokerLease:
     find that out from other brokers. A crashed broker also remains the leader of its partitions
     until its lease ends.
 
-    `on_registered` is called with the epoch of each registration, `on_superseded` when another incarnation has this broker's id: the
-    process must stop serving.
+    `on_registered` is called with the epoch of each registration, `on_superseded` when another
+    incarnation has this broker's id: the process must stop serving.
     """
 
     def __init__(

@@ -88,7 +88,9 @@ class ClusterMetadata(OffsetStore, Protocol):
         """The state of consumer and share groups."""
 
     async def await_manifest(self) -> None:
-        """Returns once the bucket has every change that was committed before the call; at once if the cluster has no bucket."""
+        """Returns once the bucket has every change that was committed before the call; at once if
+        the cluster has no bucket.
+        """
 
     async def allocate_broker_id(self) -> int:
         """Allocates an id for a stateless broker, which no other process has or gets."""
@@ -124,7 +126,8 @@ class ClusterMetadata(OffsetStore, Protocol):
     def watch(
         self, from_version: int, *, on_part: Callable[[], None] | None = None
     ) -> AsyncIterator[topology.ClusterUpdate]:
-        """Streams the cluster's changes: a snapshot first when `from_version` is 0 or too old, then every change; runs until the stream fails.
+        """Streams the cluster's changes: a snapshot first when `from_version` is 0 or too old, then
+        every change; runs until the stream fails.
 
         `on_part` is called as a large change arrives, before it is complete.
         """

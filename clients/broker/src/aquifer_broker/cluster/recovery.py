@@ -25,7 +25,10 @@ from aquifer_broker.log.recovery.remote_check import require_check
 
 logger = structlog.get_logger(__name__)
 
-DATABASE_REPLACED: Final = f"the metadata database was replaced or rolled back, so the broker stopped to protect its logs; {REBUILD_REMEDY}"
+DATABASE_REPLACED: Final = (
+    "the metadata database was replaced or rolled back, so the broker stopped to protect its "
+    f"logs; {REBUILD_REMEDY}"
+)
 
 _RETRY_S: Final = 0.5
 _ATTEMPTS_PER_LOG_LINE: Final = 30
@@ -88,7 +91,10 @@ async def _send(channel: Channel, request: pb.ReportLocalLogsRequest) -> pb.Repo
 
 
 def is_from_replaced_database(update: ClusterUpdate, view: ClusterView) -> bool:
-    """Whether an update comes from a new, rolled back or rebuilt database. Applying it would delete the topics it lacks."""
+    """Whether an update comes from a new, rolled back or rebuilt database.
+
+    Applying it would delete the topics it lacks.
+    """
     if not update.is_snapshot or view.version <= 0:
         return False
     continues = 0 <= update.version - view.version < RESTORE_VERSION_GAP

@@ -66,7 +66,9 @@ class Rejoining:
         return node_id in info.replicas and node_id not in (*info.isr, *info.adding_replicas)
 
     def _can_join(self, info: PartitionInfo) -> bool:
-        """Whether this broker can join the ISR without waiting for an absent broker, a new disk, or a recovering leader, which may need the store."""
+        """Whether this broker can join the ISR without waiting for an absent broker, a new disk, or
+        a recovering leader, which may need the store.
+        """
         if self._node_id in info.offline_replicas or info.leader_recovering:
             return False
         if info.leader != NO_LEADER:

@@ -57,7 +57,8 @@ class ReplicaReporter:
         self._watched: WeakSet[PartitionLog] = WeakSet()
         # By topic and partition, the leader epoch, partition epoch and directory of the last report that had one.
         self._told_directories: dict[KafkaUuid, dict[int, tuple[int, int, str]]] = {}
-        # The led logs whose missing replicas wait for a flush, and those that have had it, each with the partition epoch.
+        # The led logs whose missing replicas wait for a flush, and those that have had it, each
+        # with the partition epoch.
         self._unflushed: dict[PartitionLog, int] = {}
         self._flushed: WeakKeyDictionary[PartitionLog, int] = WeakKeyDictionary()
         self.loop = SupervisedLoop("replica reports", self._send, interval_s=1.0, backoff_max_s=1.0)
@@ -72,7 +73,9 @@ class ReplicaReporter:
         logs.on_left_dir(self._log_left_dir)
 
     async def send_last(self) -> None:
-        """Tells where the logs are, and how far the led ones have got, in case their disk does not return. It gives up after a moment."""
+        """Tells where the logs are, and how far the led ones have got, in case their disk does not
+        return. It gives up after a moment.
+        """
         self._changed = None
         self._told_directories.clear()
         try:
@@ -145,7 +148,10 @@ class ReplicaReporter:
             self._told_directories.setdefault(topic_id, {})[number] = place
 
     def _owes_end(self, topic: TopicInfo, info: PartitionInfo) -> bool:
-        """Whether this leader has yet to tell where a hidden log ends. No audit looks at it, and its restore must notice a loss."""
+        """Whether this leader has yet to tell where a hidden log ends.
+
+        No audit looks at it, and its restore must notice a loss.
+        """
         if presence_of(topic).is_audited or info.leader != self._node_id:
             return False
         told = self._told_ends.setdefault(topic.topic_id, set())
@@ -194,7 +200,10 @@ class ReplicaReporter:
             return False
 
     def _is_recorded(self, info: PartitionInfo, log: PartitionLog) -> bool:
-        """Whether the cluster has been told where a log is. Having told it is enough, so that a service which drops the fact is not told without end."""
+        """Whether the cluster has been told where a log is.
+
+        Having told it is enough, so that a service which drops the fact is not told without end.
+        """
         directory = str(log.directory_id)
         told = self._told_directories.get(log.topic_id_partition.topic_id, {}).get(info.partition)
         is_told = told == (info.leader_epoch, info.partition_epoch, directory)
@@ -237,7 +246,10 @@ class ReplicaReporter:
         return self._report_log(topic, info, log, report) or (bare if has_news else None)
 
     def _has_flushed(self, info: PartitionInfo, log: PartitionLog) -> bool:
-        """Whether this leader has made the flush for which missing replicas wait. If it has yet to, the flush is queued."""
+        """Whether this leader has made the flush for which missing replicas wait.
+
+        If it has yet to, the flush is queued.
+        """
         if info.leader != self._node_id or not info.missing_replicas:
             return False
         if self._flushed.get(log) != info.partition_epoch:
@@ -246,7 +258,10 @@ class ReplicaReporter:
         return True
 
     def _owes_watermark(self, info: PartitionInfo, log: PartitionLog, is_last: bool) -> bool:
-        """Whether this leader must tell how far it has committed. That shows whether a former ISR member can stand in for its log."""
+        """Whether this leader must tell how far it has committed.
+
+        That shows whether a former ISR member can stand in for its log.
+        """
         if info.leader != self._node_id or info.leader_recovering:
             return False
         if info.last_known_isr and log not in self._watched:

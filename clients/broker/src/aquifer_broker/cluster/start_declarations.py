@@ -28,9 +28,10 @@ _UNTIERED: Final = "untiered"
 class StartDeclarations:
     """Declares log starts, many in one call. The owner enters `loop`.
 
-    An outage of the metadata service must not fill the disks, so callers then go on, and the declaration follows later.
-    Until then it is kept in a file in `directory`, so that it outlives a restart. Tiering can be switched meanwhile, so a log's
-    tiered and untiered deletions are kept apart.
+    An outage of the metadata service must not fill the disks, so callers then go on, and the
+    declaration follows later. Until then it is kept in a file in `directory`, so that it outlives a
+    restart. Tiering can be switched meanwhile, so a log's tiered and untiered deletions are kept
+    apart.
     """
 
     def __init__(
@@ -105,7 +106,11 @@ def _append(path: Path, starts: Sequence[Declaration]) -> None:
 
 
 def _read(path: Path) -> _Pending:
-    """Reads the saved declarations. What cannot be read costs a false finding of the audit, and can give a final deletion a grace period."""
+    """Reads the saved declarations.
+
+    What cannot be read costs a false finding of the audit, and can give a final deletion a grace
+    period.
+    """
     starts: _Pending = {}
     with suppress(OSError):
         for line in path.read_text(errors="replace").splitlines():

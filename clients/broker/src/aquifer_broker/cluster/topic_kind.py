@@ -92,7 +92,10 @@ class _Spares:
         self.count = max(1, min(wanted, len(self._ring)))
 
     def of(self, home: int) -> list[int]:
-        """The brokers from a home on, in a ring of ids. A broker that comes or goes thus affects only the few homes before it."""
+        """The brokers from a home on, in a ring of ids.
+
+        A broker that comes or goes thus affects only the few homes before it.
+        """
         if home not in self._by_home:
             at = bisect_left(self._ring, home)
             self._by_home[home] = (self._ring[at:] + self._ring[:at])[: self.count]
@@ -149,7 +152,9 @@ class TopicKind:
     def is_placed_anew(
         self, change: BrokerChange, topic: TopicInfo
     ) -> Callable[[PartitionInfo], bool]:
-        """Tells the partitions that clients may be shown differently after a change of brokers, though their state is the same."""
+        """Tells the partitions that clients may be shown differently after a change of brokers,
+        though their state is the same.
+        """
         return lambda info: info.leader in change.ids or not change.ids.isdisjoint(info.replicas)
 
     def replication_factor(self, topic: TopicInfo) -> int | None:
@@ -336,7 +341,10 @@ def has_coordinated_topics(view: ClusterView) -> bool:
 
 
 def shard_of(view: ClusterView, partition: TopicIdPartition) -> int:
-    """The shard of a coordinated partition. The first stands in for that of a deleted one, and knows no other shard's logs."""
+    """The shard of a coordinated partition.
+
+    The first stands in for that of a deleted one, and knows no other shard's logs.
+    """
     topic = view.hosted_topic(partition.topic_id)
     info = topic and topic.partition(partition.partition)
     return info.shard if info else FIRST_SHARD

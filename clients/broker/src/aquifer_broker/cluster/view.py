@@ -53,14 +53,15 @@ class ClusterChange:
 class ClusterView:
     """The newest known state; lives in the event loop's thread.
 
-    It may be stale: during a metadata outage the broker serves from its last known state. Only the members with `hosted` in
-    their names find hidden topics, which are in the trash.
+    It may be stale: during a metadata outage the broker serves from its last known state. Only the
+    members with `hosted` in their names find hidden topics, which are in the trash.
 
     Attributes:
-        broker_epoch: The epoch of this process's registration. It is -1 until the view contains it, and
-            until then the roles in the view are those of the previous process.
+        broker_epoch: The epoch of this process's registration. It is -1 until the view contains it,
+            and until then the roles in the view are those of the previous process.
         is_replaced: Whether another process has registered with this one's id since it did.
-        is_draining: Whether this process has withdrawn or left, and others serve diskless topics instead.
+        is_draining: Whether this process has withdrawn or left, and others serve diskless topics
+            instead.
         wal_epoch: The epoch for new WAL files.
         wal_floor: Leaders refuse batches from WAL files up to this epoch. It never decreases.
         trash: Which topics have a trash. A change of it counts as one of the defaults.

@@ -171,7 +171,9 @@ class BrokerConfig:
         return () if self.is_stateless else self.log_dirs
 
     def static_topic_defaults(self) -> dict[str, str]:
-        """The topic defaults that this broker's file sets, together with `creation_defaults` and the settings that a link compares."""
+        """The topic defaults that this broker's file sets, together with `creation_defaults` and
+        the settings that a link compares.
+        """
         stated = {key: value for key, value in self.properties.items() if key in DEFAULT_PROPERTIES}
         for key in CLIENT_SETTINGS:
             value = self.values[key]

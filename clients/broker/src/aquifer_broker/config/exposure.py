@@ -28,7 +28,10 @@ def check_exposure(config: BrokerConfig) -> None:
             require_private_network(
                 "listeners",
                 f"{listener} in listeners would serve other hosts without {missing}",
-                "give it SASL_SSL, or SSL with ssl.client.auth=required (docs/secure/kafka-security.md), listen on 127.0.0.1",
+                (
+                    "give it SASL_SSL, or SSL with ssl.client.auth=required "
+                    "(docs/secure/kafka-security.md), listen on 127.0.0.1"
+                ),
             )
         _check_signing_keys(security)
     if config.remote_storage_enabled:
@@ -36,7 +39,10 @@ def check_exposure(config: BrokerConfig) -> None:
 
 
 def _check_default_listener(config: BrokerConfig) -> None:
-    """Kafka's default is every interface. A file that relies on that would register an address at which nobody finds this broker."""
+    """Kafka's default is every interface.
+
+    A file that relies on that would register an address at which nobody finds this broker.
+    """
     [listener], [advertised] = config.listeners, config.advertised_listeners
     if not is_loopback(advertised.host):
         cause = f"advertised.listeners has {advertised}"

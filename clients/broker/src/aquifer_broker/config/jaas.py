@@ -44,7 +44,8 @@ def _check_name(number: int, name: str, mechanism: str) -> None:
     if mechanism == "OAUTHBEARER":
         if not _OAUTH_OPTION.fullmatch(name):
             raise ValueError(
-                f"option {number} is not supported; tokens must be signed, and the options are {', '.join(TRUST_OPTIONS)}"
+                f"option {number} is not supported; tokens must be signed, and the options are "
+                f"{', '.join(TRUST_OPTIONS)}"
             )
     elif not is_user and name not in ("username", "password"):
         raise ValueError(f"option {number} must be username, password or, for PLAIN, user_<name>")

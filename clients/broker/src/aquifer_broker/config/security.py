@@ -154,7 +154,10 @@ def _check_supported(
     protocols: Mapping[str, str],
     unknown: set[str],
 ) -> None:
-    """Refuses security settings that the broker would ignore. TLS and SASL keys matter only if some listener uses that layer."""
+    """Refuses security settings that the broker would ignore.
+
+    TLS and SASL keys matter only if some listener uses that layer.
+    """
     layers = {part.lower() for protocol in protocols.values() for part in protocol.split("_")}
     layers.discard("plaintext")
     controller_names = values["controller.listener.names"]
@@ -267,8 +270,9 @@ def _inter_broker_mechanism(listener: ListenerSecurity) -> str | None:
         raise refusal(
             key,
             mechanism,
-            "brokers do not sign in to each other with tokens, because replication would stop with the identity provider;"
-            f" enable SCRAM-SHA-512 on listener {listener.name} and use that, or set inter.broker.listener.name to an SSL listener",
+            "brokers do not sign in to each other with tokens, because replication would stop "
+            f"with the identity provider; enable SCRAM-SHA-512 on listener {listener.name} and "
+            "use that, or set inter.broker.listener.name to an SSL listener",
         )
     if mechanism not in listener.jaas:
         raise refusal(

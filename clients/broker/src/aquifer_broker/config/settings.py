@@ -1,6 +1,7 @@
 """Fills typed settings from parsed properties.
 
-A component declares what it uses as a dataclass whose fields name their key: `lag_ms: Annotated[int, "replica.lag.time.max.ms"]`.
+A component declares what it uses as a dataclass whose fields name their key: `lag_ms:
+Annotated[int, "replica.lag.time.max.ms"]`.
 """
 
 from collections.abc import Mapping

@@ -13,10 +13,15 @@ WORKERS: Final = "aquifer.broker.workers"
 
 
 def check_stateless(values: Mapping[str, Any], given: Mapping[str, str]) -> None:
-    """Raises `InvalidConfigurationError` for a setting that a stateless broker needs or cannot honour, or that only it can."""
+    """Raises `InvalidConfigurationError` for a setting that a stateless broker needs or cannot
+    honour, or that only it can.
+    """
     if not values[STATELESS]:
         if values[WORKERS] > 1:
-            remedy = f"only stateless brokers run as a unit; set {STATELESS}=true, or start each broker with a disk by itself"
+            remedy = (
+                f"only stateless brokers run as a unit; set {STATELESS}=true, or start each "
+                "broker with a disk by itself"
+            )
             raise refusal(WORKERS, given[WORKERS], remedy)
         return
     for key in ("node.id", "broker.id"):

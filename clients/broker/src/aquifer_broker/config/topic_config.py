@@ -93,13 +93,16 @@ def check_not_internal(given: Mapping[str, str | None]) -> None:
 def effective_log_config(
     configs: Mapping[str, str], defaults: LogConfig, of_cluster: Sequence[ClusterDefault] = ()
 ) -> LogConfig:
-    """The configuration of a topic's logs. Never raises, so stored configs cannot keep a log closed.
+    """The configuration of a topic's logs.
 
-    An invalid value falls back to its default. A topic that sets both compaction and tiering is
-    not tiered, unless it is coordinated. If only the broker's default asks for compaction, the topic stays tiered, because
-    its remote data would otherwise be lost. Each case logs a warning. A fallback never deletes
-    what the topic may be meant to keep: it pauses expiration instead. So does a default that is disputed,
-    or that this broker does not share with the cluster, as before it registers.
+    Never raises, so stored configs cannot keep a log closed.
+
+    An invalid value falls back to its default. A topic that sets both compaction and tiering is not
+    tiered, unless it is coordinated. If only the broker's default asks for compaction, the topic
+    stays tiered, because its remote data would otherwise be lost. Each case logs a warning. A
+    fallback never deletes what the topic may be meant to keep: it pauses expiration instead. So
+    does a default that is disputed, or that this broker does not share with the cluster, as before
+    it registers.
     """
     config, is_converting = defaults, conversion_of(configs) is not None
     stays_classic = is_converting_compacted(configs)

@@ -262,7 +262,11 @@ class UnifiedCoordinator(GroupCoordinator):
             super().note_offsets(group_id)
 
     async def join(self, group_id: str, request: JoinRequest) -> JoinResult:
-        """Handles a classic JoinGroup. The member joins a consumer group that has members, and replaces an empty one with a classic group."""
+        """Handles a classic JoinGroup.
+
+        The member joins a consumer group that has members, and replaces an empty one with a classic
+        group.
+        """
         try:
             _check_join(request)
             entry = await self._entry(group_id)
@@ -481,7 +485,10 @@ def _check_join(request: JoinRequest) -> None:
 
 
 def _code(group_id: str, error: Exception) -> ErrorCode:
-    """The error code for a failure. Store failures, and a lost race to replace an empty group, get a code that clients retry."""
+    """The error code for a failure.
+
+    Store failures, and a lost race to replace an empty group, get a code that clients retry.
+    """
     if isinstance(error, GroupLimitError):
         return limit_code(group_id, error)
     code: ErrorCode | None = getattr(error, "kafka_error_code", None)

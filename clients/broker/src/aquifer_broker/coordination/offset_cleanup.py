@@ -1,8 +1,9 @@
 """Expires committed offsets (`offsets.retention.minutes`), and deletes empty groups that have none.
 
-The age of a commit does not show that it is unused, because consumers of a quiet topic may not commit for weeks, so the group's state decides
-too (see `offsets.expiry`). A deletion is fenced like a commit, and checks the age and pending offsets in its own statement, so a concurrent
-commit wins. A group that moves more often than every two checks keeps its offsets.
+The age of a commit does not show that it is unused, because consumers of a quiet topic may not
+commit for weeks, so the group's state decides too (see `offsets.expiry`). A deletion is fenced like
+a commit, and checks the age and pending offsets in its own statement, so a concurrent commit wins.
+A group that moves more often than every two checks keeps its offsets.
 """
 
 from collections import defaultdict
@@ -80,7 +81,10 @@ class OffsetCleanup:
                     await self._delete_if_unused(group_id)
 
     async def _expire(self, group_id: str, due: Sequence[DueOffsets]) -> bool:
-        """Expires a group's due offsets, and returns whether any were deleted. Nothing is awaited between the decision and its request."""
+        """Expires a group's due offsets, and returns whether any were deleted.
+
+        Nothing is awaited between the decision and its request.
+        """
         coordination = self._placement.coordination(group_id)
         expiry = plan_expiry(
             await self._groups.usage(group_id),

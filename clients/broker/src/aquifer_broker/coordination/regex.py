@@ -24,7 +24,10 @@ def checked_regex(regex: str) -> Any:
 
 @functools.lru_cache(maxsize=32)
 def compiled_regex(regex: str) -> Any:
-    """Compiles a regex with RE2, which the protocol prescribes. Matching takes time in proportion to the compiled size."""
+    """Compiles a regex with RE2, which the protocol prescribes.
+
+    Matching takes time in proportion to the compiled size.
+    """
     try:
         return compile_pattern(regex)
     except ValueError:

@@ -1,8 +1,10 @@
-"""Decides whose batches enter a WAL writer when its memory is full, or when the store has all that it can take.
+"""Decides whose batches enter a WAL writer when its memory is full, or when the store has all that
+it can take.
 
-Connections get equal shares in bytes. Each has a position: the bytes that it has been given. The queue is ordered by the position
-that a request would reach. The common position advances with what the store finishes, and a connection that
-is behind it has used less than its share. It need not wait for the store, so a small producer passes the large ones.
+Connections get equal shares in bytes. Each has a position: the bytes that it has been given. The
+queue is ordered by the position that a request would reach. The common position advances with what
+the store finishes, and a connection that is behind it has used less than its share. It need not
+wait for the store, so a small producer passes the large ones.
 """
 
 import asyncio
@@ -56,7 +58,10 @@ class _Account:
     deadlines_s: deque[float] = field(default_factory=lambda: deque(maxlen=_WINDOW_REQUESTS))
 
     def latest_s(self, deadline_s: float, now_s: float) -> float:
-        """When a request stops waiting. Its producer's time-out began when it was sent, which was up to a window earlier."""
+        """When a request stops waiting.
+
+        Its producer's time-out began when it was sent, which was up to a window earlier.
+        """
         if now_s - self.served_s > _PIPELINED_S:
             self.deadlines_s.clear()
         if deadline_s not in self.deadlines_s:
@@ -123,10 +128,13 @@ class WalBuffer:
     async def acquire(
         self, room: Room, connection: Hashable, deadline_s: float, *, is_awaited: bool
     ) -> Room:
-        """Waits for a connection's turn, and returns what it has taken. A cancelled call holds nothing.
+        """Waits for a connection's turn, and returns what it has taken.
+
+        A cancelled call holds nothing.
 
         Args:
-            is_awaited: The producer gives up at the request's time-out, so the wait ends while an upload is still of use.
+            is_awaited: The producer gives up at the request's time-out, so the wait ends while an
+                upload is still of use.
 
         Raises:
             UnavailableError: The time is over, or `refuse_all` was called.

@@ -14,7 +14,10 @@ _REVISITED: Final = 32
 
 
 class ChangingLogs:
-    """The hosted partitions, divided into changing and resting ones. A partition rests until an offset of its log moves."""
+    """The hosted partitions, divided into changing and resting ones.
+
+    A partition rests until an offset of its log moves.
+    """
 
     def __init__(self) -> None:
         self._changing: dict[TopicIdPartition, Partition] = {}
@@ -66,6 +69,8 @@ class ChangingLogs:
             self._oldest_epochs[tip], self._batch_counts[tip] = oldest_epoch, batches
 
     def revisit(self) -> None:
-        """Ends the rest of a few logs that have segments, in turn, because nothing reports that their records have left the cache."""
+        """Ends the rest of a few logs that have segments, in turn, because nothing reports that
+        their records have left the cache.
+        """
         for partition in list(islice(self._cached.values(), _REVISITED)):
             self.add(partition)

@@ -1,8 +1,11 @@
-"""Decides when the open WAL file is due, from the limits on uploads and the time that files take. It does no I/O.
+"""Decides when the open WAL file is due, from the limits on uploads and the time that files take.
 
-Files that follow each other too closely only queue, in this broker or in a service that all brokers share. The time between files is
-therefore a multiple of the time that they take, and a broker searches for the multiple with which its requests wait least. One broker
-alone has little effect on a shared queue. So all try half their multiple together, in the even seconds of their clocks.
+It does no I/O.
+
+Files that follow each other too closely only queue, in this broker or in a service that all brokers
+share. The time between files is therefore a multiple of the time that they take, and a broker
+searches for the multiple with which its requests wait least. One broker alone has little effect on
+a shared queue. So all try half their multiple together, in the even seconds of their clocks.
 """
 
 from collections import deque
@@ -59,7 +62,10 @@ class ClosingPolicy:
 
     @property
     def usual_s(self) -> float:
-        """When the next file is due unless it is hurried. Each file under way delays that, so few pile up in an outage."""
+        """When the next file is due unless it is hurried.
+
+        Each file under way delays that, so few pile up in an outage.
+        """
         slow_s = (
             _SLOW_MEDIANS * self.round_trip_s * max(1, self._under_way) if self._taken_s else inf
         )
@@ -68,7 +74,9 @@ class ClosingPolicy:
         return self.closed_s + max(self.interval_s, pace_s)
 
     def due_s(self, opened_s: float, is_arriving: bool = False, is_expected: bool = False) -> float:
-        """When the open file closes. It waits half an interval for a request whose records would otherwise wait a whole one.
+        """When the open file closes.
+
+        It waits half an interval for a request whose records would otherwise wait a whole one.
 
         Args:
             is_arriving: It has only a part of a request.
@@ -87,7 +95,9 @@ class ClosingPolicy:
         return -inf if is_irregular else min(self._hurried_s, self.usual_s)
 
     def hurry(self, now_s: float, cap_per_s: float) -> float:
-        """Replaces the interval with a cap for the open file, because a producer can send nothing more. Returns the cap's delay."""
+        """Replaces the interval with a cap for the open file, because a producer can send nothing
+        more. Returns the cap's delay.
+        """
         due_s = max(now_s, self.closed_s + 1 / cap_per_s)
         if due_s < self.closed_s + self.interval_s:
             self._hurried_s = min(self._hurried_s, due_s)
@@ -117,7 +127,10 @@ class ClosingPolicy:
             self._waits_s[second % 2].extend([closing.waited_s + taken_s] * closing.requests)
 
     def _learn(self) -> None:
-        """Moves the multiple towards the better pace. If it has delayed no file, it returns towards one, which suits most loads."""
+        """Moves the multiple towards the better pace.
+
+        If it has delayed no file, it returns towards one, which suits most loads.
+        """
         faster, slower = self._waits_s
         if not self._has_delayed:
             self._multiple **= 0.5

@@ -68,7 +68,9 @@ class Committer(Protocol):
     """Whether the sequencer adds a batch's partition to its transaction (KIP-890). If not, the uploader must."""
 
     def refusal(self, partitions: Iterable[TopicIdPartition]) -> CommitResult | None:
-        """Returns the error for new batches while one of their partitions can commit nothing, so that they are not uploaded in vain."""
+        """Returns the error for new batches while one of their partitions can commit nothing, so
+        that they are not uploaded in vain.
+        """
 
     def commit(self, batches: Sequence[StoredBatch]) -> None:
         """Commits each batch at most once, after its predecessor, and calls back later."""

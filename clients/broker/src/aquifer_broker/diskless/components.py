@@ -175,7 +175,10 @@ class DisklessComponents:
             writer.give_up(cause)
 
     async def reports(self, partitions: Sequence[TopicIdPartition]) -> list[WalReport]:
-        """Tells the WAL File Manager which files partitions need. Those that cannot report here and now are left out."""
+        """Tells the WAL File Manager which files partitions need.
+
+        Those that cannot report here and now are left out.
+        """
         found = (self._partitions.hosted_leader(tip.topic_id, tip.partition) for tip in partitions)
         led = [leader for leader in found if isinstance(leader, Replica)]
         await self._refresh(filter(reports.has_unrecorded_deletion, (leader.log for leader in led)))

@@ -1,6 +1,8 @@
-"""Asks a producer whose window fills up to hold back its next request until the open WAL file is about to close.
+"""Asks a producer whose window fills up to hold back its next request until the open WAL file is
+about to close.
 
-Left alone, it would fill its window with the first few records after a response. All later ones would then miss the open file.
+Left alone, it would fill its window with the first few records after a response. All later ones
+would then miss the open file.
 """
 
 from dataclasses import dataclass
@@ -18,7 +20,10 @@ _AFTER_STALL_S: Final = 30.0
 
 @dataclass(slots=True)
 class ProducerPacing:
-    """The pacing of one connection. The pause is a throttle time (KIP-219), which the broker does not enforce. Times are the event loop's.
+    """The pacing of one connection.
+
+    The pause is a throttle time (KIP-219), which the broker does not enforce. Times are the event
+    loop's.
 
     A producer's *window* is the number of requests that it may have in flight, and the producer is
     *stalled* while its window is full. Pacing is off until a response finds the producer stalled,
@@ -59,7 +64,11 @@ class ProducerPacing:
         return pause_s
 
     def note_request(self, now_s: float, interval_s: float, *, is_full: bool) -> None:
-        """Learns from a request's arrival. A client that ignores its pauses is asked ever more rarely. More records may follow a full request."""
+        """Learns from a request's arrival.
+
+        A client that ignores its pauses is asked ever more rarely. More records may follow a full
+        request.
+        """
         if now_s >= self.ends_s - _EARLY_S:
             if self._is_draining:
                 self._is_draining = is_full

@@ -20,7 +20,8 @@ def is_release_due(log: Log) -> bool:
 
 
 async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
-    """Releases what is below the recorded log start and not kept for the trash, then what finished segments of this lineage cover without a gap.
+    """Releases what is below the recorded log start and not kept for the trash, then what finished
+    segments of this lineage cover without a gap.
 
     Raises:
         AquiferError: The metadata is unavailable; progress so far is kept.

@@ -1,8 +1,9 @@
 """Chooses the diskless segments that roll by age, within a budget for the broker.
 
-A roll costs the same whatever the segment holds: a copy, a share of a merge, a deletion and their history. Putting it off
-costs the storage of WAL files, which grows with the delay. So a segment that is due waits for its turn, and the less it
-holds, the fewer turns there are. docs/internals/wal.md has the resulting bounds.
+A roll costs the same whatever the segment holds: a copy, a share of a merge, a deletion and their
+history. Putting it off costs the storage of WAL files, which grows with the delay. So a segment
+that is due waits for its turn, and the less it holds, the fewer turns there are.
+docs/internals/wal.md has the resulting bounds.
 """
 
 import heapq
@@ -104,7 +105,10 @@ class RollBudget:
     def _take_turns(
         self, queue: _Queue, due: list[OpenSegment], almost_due: list[OpenSegment], passed_s: float
     ) -> list[OpenSegment]:
-        """A roll whose turn has come takes the next ones with it. Their turns are owed, so none rolls later than it would alone."""
+        """A roll whose turn has come takes the next ones with it.
+
+        Their turns are owed, so none rolls later than it would alone.
+        """
         turns = min(self._turns[queue], 1) + passed_s / queue.value
         if queue is _Queue.URGENT:
             turns = max(turns, _FEW_SEGMENTS)
@@ -117,7 +121,11 @@ class RollBudget:
         return chosen
 
     def _due_age_ms(self, log: Log) -> int:
-        """The age at which a segment is due. It is up to half less for a partition's first one, so that a topic's partitions differ from then on."""
+        """The age at which a segment is due.
+
+        It is up to half less for a partition's first one, so that a topic's partitions differ from
+        then on.
+        """
         age_ms = self._segment_ms
         if not log.active_base_offset:
             age_ms -= int(log.topic_id_partition.partition * _GOLDEN_RATIO % 1 * age_ms / 2)
@@ -138,7 +146,9 @@ class RollBudget:
 
 
 def _spread(log: Log, delay_ms: int) -> int:
-    """Shortens a delay by up to a third, so that it ends at different times for partitions that were written together."""
+    """Shortens a delay by up to a third, so that it ends at different times for partitions that
+    were written together.
+    """
     tip = log.topic_id_partition
     phase = (int.from_bytes(tip.topic_id.raw[-2:]) + tip.partition) * _GOLDEN_RATIO % 1
     return delay_ms - int(phase * delay_ms / 3)
@@ -164,7 +174,10 @@ def _queue_of(segment: OpenSegment) -> _Queue:
 
 
 def _retention_delay_ms(config: LogConfig, due_ms: int) -> int:
-    """The delay that retention allows. A segment expires by its newest record, so a delay keeps the older ones longer."""
+    """The delay that retention allows.
+
+    A segment expires by its newest record, so a delay keeps the older ones longer.
+    """
     minutes, delay_ms = config.remote_log_retention_minutes, LONG_MAX
     retention_ms = config.retention_ms if minutes is None else minutes * 60_000
     if config.delete and retention_ms >= 0:
@@ -183,5 +196,8 @@ def _retention_bytes(config: LogConfig) -> int:
 
 
 def _first_batch_ms(segment: OpenSegment) -> int:
-    """When a segment's first batch was written. A WAL epoch is numbered by its start, and is earlier if the log was loaded since."""
+    """When a segment's first batch was written.
+
+    A WAL epoch is numbered by its start, and is earlier if the log was loaded since.
+    """
     return min(segment.batches.started_ms, segment.batches.oldest_epoch)

@@ -1,7 +1,8 @@
-"""Recognizes a producer that sends one partition in each request, as librdkafka does, and finds the rate of uploads that it needs.
+"""Recognizes a producer that sends one partition in each request, as librdkafka does, and finds the
+rate of uploads that it needs.
 
-With a full window, its partitions take turns. A record waits for its partition's turn, however small the load is,
-and that time follows from the number of partitions. No timestamp is needed.
+With a full window, its partitions take turns. A record waits for its partition's turn, however
+small the load is, and that time follows from the number of partitions. No timestamp is needed.
 """
 
 from collections.abc import Sequence
@@ -12,7 +13,9 @@ from typing import Final
 from aquifer_core.ids import TopicIdPartition
 
 _ROUND_S: Final = 0.2
-"""The time in which every partition should get a turn. librdkafka skips some in each round, so one record in a hundred waits about four."""
+"""The time in which every partition should get a turn. librdkafka skips some in each round, so one
+record in a hundred waits about four.
+"""
 _PERIOD_S: Final = 5.0
 
 
@@ -39,7 +42,8 @@ class Rotation:
     def uploads_per_s(self, window_requests: int) -> float:
         """How many full windows a second give each partition its turn in time.
 
-        It is 0 if a window holds all partitions, if the producer combines them, and for a window of one: kafka-go then opens further connections.
+        It is 0 if a window holds all partitions, if the producer combines them, and for a window of
+        one: kafka-go then opens further connections.
         """
         partitions = max(len(self._partitions), self._earlier_count)
         if self._combines or not 1 < window_requests < partitions:

@@ -16,7 +16,10 @@ from aquifer_broker.config.keys.diskless_keys import (
 
 @dataclass(frozen=True, kw_only=True)
 class DisklessSettings:
-    """The keys that diskless topics use. `max_puts_per_s` is None if an explicit `puts_per_s` is the cap, and 0 if neither is set."""
+    """The keys that diskless topics use.
+
+    `max_puts_per_s` is None if an explicit `puts_per_s` is the cap, and 0 if neither is set.
+    """
 
     file_bytes: Annotated[int, "diskless.wal.file.bytes"]
     puts_per_s: Annotated[float, PUTS_PER_SECOND]
@@ -36,7 +39,9 @@ class DisklessSettings:
 
     @cached_property
     def higher_cap_per_s(self) -> float:
-        """Like `cap_per_s`, while a producer with one request in flight stays behind, or one that sends each of many partitions alone."""
+        """Like `cap_per_s`, while a producer with one request in flight stays behind, or one that
+        sends each of many partitions alone.
+        """
         return self._explicit_cap_per_s or DEFAULT_HIGHER_CAP_PER_S
 
     @cached_property

@@ -21,7 +21,9 @@ def probe_sections(partition: TopicIdPartition) -> list[WalSection]:
 async def probe_storage(
     node_id: int, view: ClusterView, stores: Mapping[Sequencer, PatientStore]
 ) -> None:
-    """Uploads a tiny file for some diskless partition. That may queue behind the broker's other uploads, so the success of one of those counts too.
+    """Uploads a tiny file for some diskless partition.
+
+    That may queue behind the broker's other uploads, so the success of one of those counts too.
 
     Raises:
         AquiferError: The upload failed.

@@ -33,7 +33,10 @@ _SLOW_S: Final = 2.0
 
 
 class ZonePreferringStore:
-    """Uses the replicas of this broker's zone, and any replica for a while after they fail. Those that are slow but finish other calls have not failed."""
+    """Uses the replicas of this broker's zone, and any replica for a while after they fail.
+
+    Those that are slow but finish other calls have not failed.
+    """
 
     def __init__(self, zone: WalStore, fallback: WalStore) -> None:
         self._zone = zone

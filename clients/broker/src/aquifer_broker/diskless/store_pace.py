@@ -1,7 +1,8 @@
 """Learns from finished uploads how much a WAL writer may have under way. It does no I/O.
 
-More bytes than the store finishes in about a second only share the link, so that every producer waits longer and uploads time out.
-A store that is slow for small files too is distant, or limits requests. It needs more bytes under way, in fewer files.
+More bytes than the store finishes in about a second only share the link, so that every producer
+waits longer and uploads time out. A store that is slow for small files too is distant, or limits
+requests. It needs more bytes under way, in fewer files.
 """
 
 from collections import deque
@@ -25,7 +26,8 @@ class StorePace:
     """What the store takes from one WAL writer. Times are the event loop's.
 
     Attributes:
-        limit_bytes: How much may be in files that are not stored yet. It doubles in a round trip while uploads are in time.
+        limit_bytes: How much may be in files that are not stored yet. It doubles in a round trip
+            while uploads are in time.
         small_stored_s: When the store's latency was last measured.
     """
 
@@ -66,13 +68,20 @@ class StorePace:
         return self.slow_s(now_s) / _FILES_WHILE_SLOW
 
     def take_start_s(self, size_bytes: int, now_s: float) -> float:
-        """When a large upload starts. On a full link, files that start together would end together, and leave it idle for a round trip."""
+        """When a large upload starts.
+
+        On a full link, files that start together would end together, and leave it idle for a round
+        trip.
+        """
         start_s = max(now_s, self._next_start_s) if now_s < self._full_until_s else now_s
         self._next_start_s = start_s + self.horizon_s / 2 * min(1, size_bytes / self.limit_bytes)
         return start_s
 
     def note_stored(self, upload: Transfer, now_s: float) -> None:
-        """Follows a finished upload. Only a late one can lower the limit, because a small load says nothing about the store."""
+        """Follows a finished upload.
+
+        Only a late one can lower the limit, because a small load says nothing about the store.
+        """
         self._taken_s.append(taken_s := now_s - upload.started_s)
         if upload.is_small:
             self._latencies_s.append(taken_s)

@@ -96,7 +96,10 @@ class SegmentUpkeep:
         return await log.limit_rolled_batches(max_batches, self._clock.now_ms() - _IN_USE_MS)
 
     def _is_cached(self, segment: WalBatches) -> bool:
-        """Whether the segment's first batch, which is evicted first, is cached. A read that misses later ones turns to remote storage."""
+        """Whether the segment's first batch, which is evicted first, is cached.
+
+        A read that misses later ones turns to remote storage.
+        """
         first = next(segment.stored(range(len(segment.files))), None)
         return first is not None and self._cache.has(*first[1][:3])
 

@@ -34,7 +34,8 @@ Attempts = list[asyncio.Task[WalFileId | Exception]]
 class WalUploads:
     """The uploads of one WAL writer.
 
-    While large files are slow, it uploads a tiny one now and then. That shows whether the store is alive, and what its latency is.
+    While large files are slow, it uploads a tiny one now and then. That shows whether the store is
+    alive, and what its latency is.
     """
 
     def __init__(
@@ -58,13 +59,17 @@ class WalUploads:
     async def put(
         self, file: WalFileId, sections: Sequence[WalSection], timeout_s: float, running: Attempts
     ) -> WalFileId:
-        """Stores a file, and returns the name that was stored first. Only that name may be committed.
+        """Stores a file, and returns the name that was stored first.
+
+        Only that name may be committed.
 
         Args:
             file: The file's first name.
             sections: Its batches.
-            timeout_s: The time for all attempts together. It begins again whenever the store finishes a file that has not overtaken this one.
-            running: Is left with the slower attempt, which keeps `sections` in memory until it ends. That of a large file is cancelled.
+            timeout_s: The time for all attempts together. It begins again whenever the store
+                finishes a file that has not overtaken this one.
+            running: Is left with the slower attempt, which keeps `sections` in memory until it
+                ends. That of a large file is cancelled.
 
         Raises:
             AquiferError: The last attempt failed. Both names may or may not exist.

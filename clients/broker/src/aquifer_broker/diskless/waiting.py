@@ -1,9 +1,11 @@
 """Recognizes a client that waits for the result of each write before it makes the next.
 
-Such a client has no backlog that a request could show, yet the time between uploads is all that limits it. A steady load with one
-request in flight also sends right after each response. The difference is that it went on creating records while it waited.
+Such a client has no backlog that a request could show, yet the time between uploads is all that
+limits it. A steady load with one request in flight also sends right after each response. The
+difference is that it went on creating records while it waited.
 
-A waiting client that also writes to other brokers pauses before some of its requests on this connection, but sends the others at once.
+A waiting client that also writes to other brokers pauses before some of its requests on this
+connection, but sends the others at once.
 """
 
 from collections.abc import Sequence
@@ -52,7 +54,8 @@ class Turns:
     def wants_upload(self, now_s: float, interval_s: float) -> bool:
         """Whether a waiting client has sent its whole turn.
 
-        For one interval in ten seconds, no client of the broker wants an upload. One that has stopped waiting then gives itself away.
+        For one interval in ten seconds, no client of the broker wants an upload. One that has
+        stopped waiting then gives itself away.
         """
         return self._sent >= self._requests and now_s % _CHECK_EVERY_S >= interval_s
 
@@ -67,7 +70,8 @@ class Turns:
         interval_s: float,
         long_s: float,
     ) -> bool:
-        """Notes a request with the headers of its diskless batches, and returns whether the client waits for each write.
+        """Notes a request with the headers of its diskless batches, and returns whether the client
+        waits for each write.
 
         Args:
             is_first: No other request is in flight.
@@ -101,7 +105,8 @@ class Turns:
             self._prompt_count = self._prompt_count + 1 if gap_s < prompt_s else 0
             is_immediate = is_new and gap_s < prompt_s / 4
             self._immediate = (self._immediate << 1 | is_immediate) & _LAST_TURNS
-        # The last ten turns had only records that were created since the turn before, and enough of them followed it at once.
+        # The last ten turns had only records that were created since the turn before, and enough of
+        # them followed it at once.
         is_prompt = self._prompt_count >= _TURNS or self._immediate.bit_count() >= _IMMEDIATE_TURNS
         return self._has_waited_long and self._count >= _TURNS and is_prompt
 

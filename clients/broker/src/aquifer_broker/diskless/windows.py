@@ -70,10 +70,13 @@ class ProducerBehind:
     Attributes:
         window_requests: Its requests in flight, which hold `window_bytes`.
         client_setting: The producer's setting that widens the window; empty if none does.
-        broker_setting: The limit that delays its files, to `puts_per_s`; empty if it only waits for uploads and commits.
+        broker_setting: The limit that delays its files, to `puts_per_s`; empty if it only waits for
+            uploads and commits.
         requests_per_s: The mean rate of its requests while it was behind.
-        has_lost_transaction: Its transaction was aborted while it was behind, and it has not connected again since.
-        waits_for_each_write: It has no backlog, but makes its next write only when it has the last result.
+        has_lost_transaction: Its transaction was aborted while it was behind, and it has not
+            connected again since.
+        waits_for_each_write: It has no backlog, but makes its next write only when it has the last
+            result.
     """
 
     client_id: str
@@ -104,7 +107,8 @@ class _Sent(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class _Backlog:
-    """An unbroken run of full windows that each left records behind, or of the turns of a client that waits for each write.
+    """An unbroken run of full windows that each left records behind, or of the turns of a client
+    that waits for each write.
 
     Attributes:
         held_s: Their wait for the upload limit.
@@ -127,8 +131,10 @@ class _Window:
 
     Attributes:
         size: The requests in flight with which it last stalled; 0 if it has had more since.
-        has_true_times: A fresh batch and another have had timestamps close to each other, so those are times of sending.
-        refuted_s: When an early upload last disproved a backlog that was inferred from request sizes.
+        has_true_times: A fresh batch and another have had timestamps close to each other, so those
+            are times of sending.
+        refuted_s: When an early upload last disproved a backlog that was inferred from request
+            sizes.
         resumes_s: When it may send again after a stall; -inf once it has.
     """
 
@@ -166,7 +172,8 @@ class _Window:
         silence_s, gap_s = self._released_s - self._arrived_s, now_s - self._released_s
         if silence_s >= interval_s / 2 and gap_s < fresh_s / 2:
             self.size = self._max_in_flight
-        # No silence is long while files close early for others. A window still shows: it is equally full each time, and a request follows a response at once.
+        # No silence is long while files close early for others. A window still shows: it is equally
+        # full each time, and a request follows a response at once.
         if silence_s >= 0:
             is_in_lockstep = gap_s < _LOCKSTEP_GAP_SHARE * silence_s
             is_in_lockstep &= self._max_in_flight == self._lockstep_size
@@ -209,7 +216,11 @@ class _Window:
         return self._ended_full or ended_full
 
     def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
-        """Summarizes a request. It also notes a partition that lags while others do not, until a batch of it is recent again."""
+        """Summarizes a request.
+
+        It also notes a partition that lags while others do not, until a batch of it is recent
+        again.
+        """
         total_bytes, lagging = 0, None
         is_fresh = has_large = is_overdue = False
         for partition, header in batches:
@@ -300,7 +311,10 @@ class ProducerWindows:
         return True
 
     def responded(self, client: Client) -> int:
-        """Notes the response to the oldest request of `sent`. Returns the milliseconds for which the producer should pause."""
+        """Notes the response to the oldest request of `sent`.
+
+        Returns the milliseconds for which the producer should pause.
+        """
         if (window := self._windows.get(client)) is None or not window.in_flight:
             return 0
         now_s, is_stalled = self._now_s(), window.is_stalled
@@ -314,7 +328,10 @@ class ProducerWindows:
         return int(1000 * pause_s)
 
     def transaction_failed(self, client: Client) -> None:
-        """Notes that a request was refused because its transaction has ended. A producer that was behind with a window of one stays reported."""
+        """Notes that a request was refused because its transaction has ended.
+
+        A producer that was behind with a window of one stays reported.
+        """
         if (window := self._windows.get(client)) is None:
             return
         found = self._behind.get(key := _key(client, window.client_id))
@@ -330,7 +347,9 @@ class ProducerWindows:
                 del self._windows[client]
 
     def behind(self) -> list[ProducerBehind]:
-        """The producers that had been behind for 2 s at some time in the last 10 s, or have lost a transaction to that in the last hour."""
+        """The producers that had been behind for 2 s at some time in the last 10 s, or have lost a
+        transaction to that in the last hour.
+        """
         self.check()
         found = dict(self._lost_transactions.items())
         for key, producer in self._behind.items():
@@ -338,7 +357,9 @@ class ProducerWindows:
         return list(found.values())[: CLIENTS_BEHIND.most]
 
     def _is_expected(self, writer: WalWriter, client: Client, closed_s: float) -> bool:
-        """Whether a paced producer holds records back, because it is paused or waits for the file that closed at that time."""
+        """Whether a paced producer holds records back, because it is paused or waits for the file
+        that closed at that time.
+        """
         window, interval_s = self._windows.get(client), self._settings.interval_s
         if window is None or window.backlog is not None or client.gone:
             return False
@@ -350,7 +371,10 @@ class ProducerWindows:
         return self._now_s() < window.resumes_s + interval_s / 2
 
     def _is_waiting(self, window: _Window, batches: Batches, now_s: float) -> bool:
-        """Notes a request before it is added, and returns whether the client waits for each write. That matters only if a turn is long."""
+        """Notes a request before it is added, and returns whether the client waits for each write.
+
+        That matters only if a turn is long.
+        """
         interval_s = self._settings.interval_s
         turn_s = max(interval_s, *(writer.policy.round_trip_s for writer in self._writers))
         return turn_s >= _LONG_TURN_S and window.turns.note_request(
@@ -369,7 +393,9 @@ class ProducerWindows:
         return now_s - free_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
 
     def _serve_rotation(self, client: Client, window: _Window) -> None:
-        """Asks for an early upload of a full window, if the usual rate gives its producer's partitions too few turns."""
+        """Asks for an early upload of a full window, if the usual rate gives its producer's
+        partitions too few turns.
+        """
         settings, needed_per_s = self._settings, window.rotation.uploads_per_s(window.size)
         if needed_per_s * settings.interval_s > 1:
             # librdkafka skips partitions while it waits. At an even pace, it can skip the same ones in every round.
@@ -423,8 +449,9 @@ class ProducerWindows:
     def _choose_cap_per_s(self, window: _Window, backlog: _Backlog) -> float:
         """Returns the most uploads a second that the request which has just arrived may cause.
 
-        A producer with one request in flight needs an upload for each request, so it has a higher cap. That applies only
-        once the usual cap has failed to end its backlog, and while its batches are both large and old. Many partitions that take turns have it too.
+        A producer with one request in flight needs an upload for each request, so it has a higher
+        cap. That applies only once the usual cap has failed to end its backlog, and while its
+        batches are both large and old. Many partitions that take turns have it too.
         """
         settings = self._settings
         is_single = (

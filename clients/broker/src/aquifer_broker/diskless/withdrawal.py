@@ -65,7 +65,10 @@ class Withdrawal:
         peer: Callable[[int, str], Peer],
         on_draining: Callable[[str], None],
     ) -> None:
-        """Brokers name the `dependencies` to each other. `on_draining` gets the cause once clients are told to go elsewhere."""
+        """Brokers name the `dependencies` to each other.
+
+        `on_draining` gets the cause once clients are told to go elsewhere.
+        """
         self.announce: Callable[[bool], None] = lambda _: None
         self.loop = SupervisedLoop("withdrawal", self._review, interval_s=_INTERVAL_S)
         self._dependencies = dependencies

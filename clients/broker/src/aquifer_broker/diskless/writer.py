@@ -89,7 +89,10 @@ class WriteRequest:
     _writers: dict[WalWriter, None] = field(default_factory=dict, init=False)
 
     def seal(self) -> asyncio.Future[None]:
-        """Ends the request, once, after its last batch. The future is done when all have a result, and must not be cancelled."""
+        """Ends the request, once, after its last batch.
+
+        The future is done when all have a result, and must not be cancelled.
+        """
         self._done, self.is_arriving = asyncio.get_running_loop().create_future(), False
         if not self._open:
             self._done.set_result(None)
@@ -120,7 +123,9 @@ class WriteRequest:
 
 @dataclass(slots=True, eq=False)
 class _File:
-    """A WAL file, from its first batch to its last result. Times are the event loop's. `batches` is emptied by the upload.
+    """A WAL file, from its first batch to its last result.
+
+    Times are the event loop's. `batches` is emptied by the upload.
 
     Attributes:
         closing: Set while the policy counts it as under way.
@@ -142,7 +147,10 @@ class _File:
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """A batch between the buffer and its result. `result` is set by the request's deadline; the other fields are the writer's."""
+    """A batch between the buffer and its result.
+
+    `result` is set by the request's deadline; the other fields are the writer's.
+    """
 
     partition: TopicIdPartition
     key: _StreamKey
@@ -169,11 +177,15 @@ class Write:
 
 
 class WalWriter:
-    """Buffers, uploads and commits batches. Uploads overlap. Order holds within a stream: one partition and one producer id, or else one connection.
+    """Buffers, uploads and commits batches.
+
+    Uploads overlap. Order holds within a stream: one partition and one producer id, or else one
+    connection.
 
     Attributes:
         policy: Says when the open file is due.
-        is_expected: Whether a connection that wrote to the file that closed at a time is about to write again.
+        is_expected: Whether a connection that wrote to the file that closed at a time is about to
+            write again.
     """
 
     def __init__(
@@ -206,7 +218,8 @@ class WalWriter:
         # A restored database can repeat both epochs of a file id. Bit 62 is left for `WalFileId.repeat`.
         self._sequences = itertools.count(secrets.randbits(61))
         self._streams: dict[_StreamKey, dict[Write, None]] = {}
-        # The lowest sequence that an idempotent producer has to retry. The cache is slow, so `_has_failed` skips it while it is empty.
+        # The lowest sequence that an idempotent producer has to retry. The cache is slow, so
+        # `_has_failed` skips it while it is empty.
         self._failed: TTLCache[_StreamKey, int] = TTLCache(
             _FAILED_STREAMS, _FAILURE_MEMORY_S, self._loop.time
         )
@@ -225,7 +238,10 @@ class WalWriter:
 
     @property
     def store_wait_s(self) -> float:
-        """How long the store has lately held batches up, before their upload or in a slow one. It is 0 while the store keeps up."""
+        """How long the store has lately held batches up, before their upload or in a slow one.
+
+        It is 0 while the store keeps up.
+        """
         is_busy = self._uploading_bytes or self._loop.time() - self.policy.closed_s < _IDLE_S
         slow_s = self._pace.slow_s(self._loop.time()) if is_busy else 0.0
         return max(self.buffer.store_wait_s, slow_s)
@@ -272,7 +288,10 @@ class WalWriter:
             self._review = self._loop.call_soon(self._close_if_due)
 
     def flush_early(self, connection: Hashable, since_s: float, cap_per_s: float) -> float:
-        """Hurries the open file if it has all that a connection wrote since then. Returns the seconds for which the cap delays it."""
+        """Hurries the open file if it has all that a connection wrote since then.
+
+        Returns the seconds for which the cap delays it.
+        """
         if self._open is None or self.policy.closed_s > since_s:
             return 0.0
         if not any(request.connection is connection for request in reversed(self._open.requests)):
@@ -314,7 +333,9 @@ class WalWriter:
                 self._complete(write, _TIMED_OUT)
 
     def _futility(self, writes: Sequence[Write], request: WriteRequest) -> CommitResult | None:
-        """The error for batches that their producer has given up or will send again, so that they take no turn from others."""
+        """The error for batches that their producer has given up or will send again, so that they
+        take no turn from others.
+        """
         if request.has_left is not None and request.has_left():
             return _TIMED_OUT
         if any(self._follows_failure(write) and write.key not in self._streams for write in writes):
@@ -373,7 +394,9 @@ class WalWriter:
         return refusal or room
 
     def _close_if_due(self) -> None:
-        """Closes the open file if it is due, unless uploads are backlogged or slow: a small file would then only cost another request."""
+        """Closes the open file if it is due, unless uploads are backlogged or slow: a small file
+        would then only cost another request.
+        """
         self._review = None
         if (file := self._open) is not None and file.size_bytes >= self._full_bytes():
             self._close_file()
@@ -481,7 +504,10 @@ class WalWriter:
         return file_id
 
     def _by_partition(self, file: _File) -> list[tuple[WalSection, list[Write]]]:
-        """Groups the batches that still lack a result by partition. Partitions of one leader are adjacent, so that it reads them with one request."""
+        """Groups the batches that still lack a result by partition.
+
+        Partitions of one leader are adjacent, so that it reads them with one request.
+        """
         topics: dict[bytes, dict[int, tuple[list[bytes], list[Write]]]] = defaultdict(dict)
         for write, data in file.batches:
             if write.result is not None:

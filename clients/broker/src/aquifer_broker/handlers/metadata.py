@@ -112,7 +112,10 @@ class MetadataHandler:
         return [entry for entry in entries if entry is not None]
 
     def _idle_held_back(self) -> set[int]:
-        """The other brokers that are held back and lead nothing. Clients send some requests to any listed broker, and give up if it refuses their login."""
+        """The other brokers that are held back and lead nothing.
+
+        Clients send some requests to any listed broker, and give up if it refuses their login.
+        """
         view = self._services.view
         if self._unlisted[0] != view.version:
             others = view.live_brokers(but=self._services.config.node_id)
@@ -175,7 +178,10 @@ class MetadataHandler:
     async def _create_missing(
         self, call: Call, allows: Callable[[str], bool]
     ) -> dict[str, ErrorCode]:
-        """Creates the unknown topics, and returns their errors. Topics past the limit get the error that makes a client ask again."""
+        """Creates the unknown topics, and returns their errors.
+
+        Topics past the limit get the error that makes a client ask again.
+        """
         missing = await self._missing(call)
         errors = dict.fromkeys(missing[AUTO_CREATED_TOPICS.most :], ErrorCode.leader_not_available)
         if first := [name for name in missing[: AUTO_CREATED_TOPICS.most] if allows(name)]:

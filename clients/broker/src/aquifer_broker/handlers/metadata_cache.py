@@ -58,7 +58,10 @@ class DescribedPartitions:
 
 
 class MetadataCache:
-    """Keeps the descriptions of the most recently requested topics. After a change, only the affected partitions are described again."""
+    """Keeps the descriptions of the most recently requested topics.
+
+    After a change, only the affected partitions are described again.
+    """
 
     def __init__(self, view: ClusterView, max_bytes: int = _MAX_BYTES) -> None:
         self._view = view

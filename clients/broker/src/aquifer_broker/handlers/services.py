@@ -50,9 +50,11 @@ def name_or_id(requested: object) -> TopicKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerServices:
-    """What handlers use, built once all of it runs; without tiering it has no `remote` or `wal_writers`.
+    """What handlers use, built once all of it runs; without tiering it has no `remote` or
+    `wal_writers`.
 
-    Only a read replica has a `source_cluster_id`, and `wait_for_topics`, which waits for those that its source has just created.
+    Only a read replica has a `source_cluster_id`, and `wait_for_topics`, which waits for those that
+    its source has just created.
     """
 
     current_config: Callable[[], BrokerConfig]

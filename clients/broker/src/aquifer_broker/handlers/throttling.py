@@ -23,7 +23,10 @@ _THROTTLED: Final = metrics.get_meter("aquifer_broker").create_counter(
 
 
 def throttled_produce(services: BrokerServices, handler: NextHandler) -> Handler:
-    """Counts the whole request when it starts, so that those pipelined behind it are held back. Its records are stored."""
+    """Counts the whole request when it starts, so that those pipelined behind it are held back.
+
+    Its records are stored.
+    """
     limiter = services.quotas.produce
 
     async def serve(call: Call) -> Any:
@@ -87,7 +90,10 @@ def _if_any_quota(limiter: Limiter, limited: NextHandler, unlimited: NextHandler
 
 
 def _usage(services: BrokerServices, limiter: Limiter, call: Call) -> Usage | None:
-    """The usage that a request counts towards. Brokers are exempt. They prove who they are, which a replica id does not."""
+    """The usage that a request counts towards.
+
+    Brokers are exempt. They prove who they are, which a replica id does not.
+    """
     if services.sender_of(call) is not None:
         return None
     user = (call.client.principal or "").removeprefix("User:")

@@ -111,5 +111,8 @@ class LagMonitor:
 
 
 def _knows_end(hosted: Partition) -> bool:
-    """Whether this broker leads with a current high watermark. A new leader's may trail its predecessor's, and ListOffsets withholds it too (KIP-207)."""
+    """Whether this broker leads with a current high watermark.
+
+    A new leader's may trail its predecessor's, and ListOffsets withholds it too (KIP-207).
+    """
     return hosted.is_leader and hosted.log.high_watermark >= hosted.epoch_start_offset

@@ -23,7 +23,10 @@ OTHER: Final = Series("(other)", "(other)")
 
 
 def group_label(group_id: str) -> str:
-    """The attribute value for a group: its id, unless that is long or unprintable. A hash then keeps it apart from similar ids."""
+    """The attribute value for a group: its id, unless that is long or unprintable.
+
+    A hash then keeps it apart from similar ids.
+    """
     encoded = group_id.encode()
     if group_id.isprintable() and len(encoded) <= LAG_GROUP_ID.most:
         return group_id

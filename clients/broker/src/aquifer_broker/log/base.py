@@ -38,10 +38,13 @@ def admit_always() -> None:
 
 
 class Log(ABC):
-    """A partition's log: a `PartitionLog` on disk, or the `Tail` of a coordinated partition. Use it only in the event loop's thread.
+    """A partition's log: a `PartitionLog` on disk, or the `Tail` of a coordinated partition.
+
+    Use it only in the event loop's thread.
 
     Attributes:
-        acknowledged_end: The offset after the last record that this broker has acknowledged to a producer. Only a tail can end below it.
+        acknowledged_end: The offset after the last record that this broker has acknowledged to a
+            producer. Only a tail can end below it.
     """
 
     def __init__(self, state: BaseState, clock: Clock, diskless: WalRecords, usage: Usage) -> None:
@@ -88,7 +91,9 @@ class Log(ABC):
 
     @property
     def undecided_deleted_offset(self) -> int | None:
-        """The first offset of a deleted transaction that is open, and keeps its records from being tiered for the trash."""
+        """The first offset of a deleted transaction that is open, and keeps its records from being
+        tiered for the trash.
+        """
         state = self._state
         unstable = state.producers.first_unstable_offset
         is_deleted = (
@@ -201,9 +206,11 @@ class Log(ABC):
             self.waiters.wake()
 
     def begin_epoch(self, epoch: int) -> None:
-        """Starts a leader epoch at the log end unless it is known already; `save_leader_epochs` or a flush makes that durable.
+        """Starts a leader epoch at the log end unless it is known already; `save_leader_epochs` or
+        a flush makes that durable.
 
-        Appends need not wait for it: crash recovery reads the epochs of unflushed batches from their headers.
+        Appends need not wait for it: crash recovery reads the epochs of unflushed batches from
+        their headers.
         """
         if self.latest_epoch is None or self.latest_epoch < epoch:
             self._state.leader_epochs.assign(epoch, self._state.log_end_offset)
@@ -225,7 +232,9 @@ class Log(ABC):
         return False
 
     def read_now(self, offset: int, max_bytes: int, isolation: FetchIsolation) -> bytes | None:
-        """Returns all readable batches from an offset on if they are in memory and fit, as for a reader that keeps up. Otherwise returns None."""
+        """Returns all readable batches from an offset on if they are in memory and fit, as for a
+        reader that keeps up. Otherwise returns None.
+        """
         return self.diskless.read_now(offset, max_bytes, isolation)
 
     async def await_mirror(self) -> None:  # noqa: B027
@@ -270,7 +279,8 @@ class Log(ABC):
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
         """Raises the log start (DeleteRecords, retention); a lower value does nothing. Idempotent.
 
-        Local segments wholly below it are deleted by the next retention pass or, if the topic has a trash, once they are tiered.
+        Local segments wholly below it are deleted by the next retention pass or, if the topic has a
+        trash, once they are tiered.
 
         Raises:
             OffsetOutOfRangeError: above the high watermark.
@@ -282,7 +292,8 @@ class Log(ABC):
         state = self._state
         if offset > state.high_watermark:
             raise OffsetOutOfRangeError(
-                f"log start offset {offset} of {state.topic_id_partition} is above the high watermark {state.high_watermark}"
+                f"log start offset {offset} of {state.topic_id_partition} is above the high "
+                f"watermark {state.high_watermark}"
             )
         if offset <= state.log_start_offset:
             return False
@@ -344,14 +355,16 @@ class Log(ABC):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
-        """Reads batches of one segment, from the one that holds `fetch_offset` up to the bound of the isolation at most.
+        """Reads batches of one segment, from the one that holds `fetch_offset` up to the bound of
+        the isolation at most.
 
-        Only LOG_END returns placeholders. Other reads materialise them, and raise `UnavailableError` if they cannot.
-        They also start after empty batches, unless no records follow.
+        Only LOG_END returns placeholders. Other reads materialise them, and raise
+        `UnavailableError` if they cannot. They also start after empty batches, unless no records
+        follow.
 
         Raises:
-            OffsetOutOfRangeError: outside [local_log_start_offset, log_end_offset]; the offset is remote when
-                log_start_offset <= fetch_offset < local_log_start_offset.
+            OffsetOutOfRangeError: outside [local_log_start_offset, log_end_offset]; the offset is
+                remote when log_start_offset <= fetch_offset < local_log_start_offset.
         """
 
     @abstractmethod
@@ -366,7 +379,8 @@ class Log(ABC):
     def aborted_transactions(
         self, fetch_offset: int, upper_bound: int
     ) -> Sequence[AbortedTransaction]:
-        """The aborted transactions that local segments list for a remote read of [fetch_offset, upper_bound) (Kafka's RemoteLogManager).
+        """The aborted transactions that local segments list for a remote read of [fetch_offset,
+        upper_bound) (Kafka's RemoteLogManager).
 
         Raises:
             CorruptIndexError: A transaction index is corrupt.
@@ -396,7 +410,8 @@ class Log(ABC):
         producer_snapshot: bytes | None,
         admit: Callable[[], None] = admit_always,
     ) -> None:
-        """Empties the log and continues it at an offset, with leader epochs and producer state from remote storage (Kafka's TierStateMachine).
+        """Empties the log and continues it at an offset, with leader epochs and producer state from
+        remote storage (Kafka's TierStateMachine).
 
         Raises:
             CorruptIndexError: The snapshot is corrupt; nothing was changed.

@@ -6,7 +6,10 @@ from aquifer_broker.log.waiters import LogWaiters
 
 
 class ChangedLogs[K]:
-    """The keys of the watched logs that have changed since they were last taken. A busy log costs one callback per `take`."""
+    """The keys of the watched logs that have changed since they were last taken.
+
+    A busy log costs one callback per `take`.
+    """
 
     def __init__(self) -> None:
         self._watched: dict[K, LogWaiters] = {}

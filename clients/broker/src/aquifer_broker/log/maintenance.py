@@ -46,7 +46,9 @@ class LogManagerSettings:
 
 
 class LogMaintenance:
-    """Supervised loops over the open logs while the context is open, without the idle ones in the trash. A failing log does not block the others."""
+    """Supervised loops over the open logs while the context is open, without the idle ones in the
+    trash. A failing log does not block the others.
+    """
 
     def __init__(
         self,

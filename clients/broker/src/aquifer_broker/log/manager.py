@@ -50,7 +50,8 @@ class LogManager:
     every log. A log is loaded (and recovered if it has to be) by `open_log`, when its topic's
     configuration is known: its start offset depends on whether it is tiered.
 
-    The log of a hidden topic is open in the trash, which leaves its name to another topic. Methods that take a name do not find it.
+    The log of a hidden topic is open in the trash, which leaves its name to another topic. Methods
+    that take a name do not find it.
     """
 
     def __init__(
@@ -213,15 +214,20 @@ class LogManager:
         return self._given_up.get(partition) is not None
 
     async def wait_in_place(self, partition: TopicIdPartition) -> None:
-        """Returns when no directory of that name is being renamed, so that `lacks` is certain until the caller next waits."""
+        """Returns when no directory of that name is being renamed, so that `lacks` is certain until
+        the caller next waits.
+        """
         async with self._locks.hold((partition.topic, partition.partition)):
             pass
 
     def lacks(self, partition: TopicIdPartition, directory: str | None) -> bool:
-        """Whether the log that the cluster has recorded in a dir is not here. A log that is not open costs a look at its directory.
+        """Whether the log that the cluster has recorded in a dir is not here.
 
-        A log in another dir counts only while the recorded dir is here too, since it has then been moved. Otherwise it may
-        be an older or a newer one, from a time when this broker had other disks.
+        A log that is not open costs a look at its directory.
+
+        A log in another dir counts only while the recorded dir is here too, since it has then been
+        moved. Otherwise it may be an older or a newer one, from a time when this broker had other
+        disks.
         """
         key = (partition.topic, partition.partition)
         if directory is None or self.is_given_up_for_space(partition):
@@ -237,7 +243,9 @@ class LogManager:
         return not places or (directory != UNKNOWN_DIRECTORY and directory not in here)
 
     async def put_aside_outdated(self, directories: Mapping[TopicIdPartition, str]) -> None:
-        """Keeps only the log in the recorded dir, where a partition was refilled while another dir was away. No log may be open."""
+        """Keeps only the log in the recorded dir, where a partition was refilled while another dir
+        was away. No log may be open.
+        """
         for partition, directory in directories.items():
             if len(copies := self._copies(partition)) < 2:
                 continue
@@ -254,13 +262,18 @@ class LogManager:
                 await self._remove(key, STRAY_SUFFIX)
 
     def accept_loss(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Lets a log begin again, and returns whether it had been given up. Call it once the cluster counts the replica as offline."""
+        """Lets a log begin again, and returns whether it had been given up.
+
+        Call it once the cluster counts the replica as offline.
+        """
         was_given_up = topic_id_partition in self._given_up
         self._given_up.pop(topic_id_partition, None)
         return was_given_up
 
     def may_begin_again(self, partition: TopicIdPartition, *, is_copy: bool) -> bool:
-        """Whether a hidden log was given up for space, and its disk now has room for a copy, or else for an empty log."""
+        """Whether a hidden log was given up for space, and its disk now has room for a copy, or
+        else for an empty log.
+        """
         shortage = self._given_up.get(partition)
         return shortage is not None and (shortage.may_copy if is_copy else shortage.may_write)
 
@@ -286,18 +299,23 @@ class LogManager:
         log_dir: Path | None = None,
         is_new: bool = False,
     ) -> PartitionLog:
-        """Returns a partition's log. It loads the existing one, restores one from the trash, or creates a new one. Idempotent.
+        """Returns a partition's log.
+
+        It loads the existing one, restores one from the trash, or creates a new one. Idempotent.
 
         A log of another topic id under the same name goes to the trash.
 
         Args:
             config: The topic's configuration, or None for the defaults.
-            replicated: Whether replication advances the high watermark. Otherwise it follows the log end.
+            replicated: Whether replication advances the high watermark. Otherwise it follows the
+                log end.
             log_dir: Where to create a new log. The default is the dir with the fewest logs.
-            is_new: The partition has certainly never been on this broker, so that an unreadable log dir cannot have it.
+            is_new: The partition has certainly never been on this broker, so that an unreadable log
+                dir cannot have it.
 
         Raises:
-            LogStorageError: its log dir is offline, or all are; or it may be in a dir that is unreadable, or is in several.
+            LogStorageError: its log dir is offline, or all are; or it may be in a dir that is
+                unreadable, or is in several.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         self._check_not_given_up(topic_id_partition)
@@ -386,8 +404,9 @@ class LogManager:
     ) -> list[TopicIdPartition]:
         """Renames logs that are not assigned to this broker to `*-stray`. Nothing is deleted.
 
-        A directory without a readable topic id counts as known when its name is. A log whose topic is not among `topic_ids` returns
-        if that topic is restored from the trash. One in the trash whose topic has returned to other brokers never does.
+        A directory without a readable topic id counts as known when its name is. A log whose topic
+        is not among `topic_ids` returns if that topic is restored from the trash. One in the trash
+        whose topic has returned to other brokers never does.
         """
         known = set(known)
         if self._trash and topic_ids is not None:
@@ -476,7 +495,9 @@ class LogManager:
         self._offline_listeners.append(listener)
 
     def on_given_up(self, listener: Callable[[TopicIdPartition], None]) -> None:
-        """Calls the listener when a log in the trash is given up, and again when its disk's room for it changes; it must not block."""
+        """Calls the listener when a log in the trash is given up, and again when its disk's room
+        for it changes; it must not block.
+        """
         if self._trash:
             self._trash.listeners.append(listener)
 
@@ -574,7 +595,10 @@ class LogManager:
             self._unlist(topic_id_partition.topic_id, log)
 
     async def _restore(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
-        """Discards logs of other topics under the partition's name. If the partition then has no log, restores one from the trash and returns it."""
+        """Discards logs of other topics under the partition's name.
+
+        If the partition then has no log, restores one from the trash and returns it.
+        """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if key in self._dirs.unsettled():
             await on_disk(self._dirs.settle, topic_id_partition)

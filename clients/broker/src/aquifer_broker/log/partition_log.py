@@ -58,14 +58,16 @@ from aquifer_broker.log.values import (
 class PartitionLog(Log):
     """The local log of one partition. Created by `LogManager`.
 
-    An append is one vectored write to the page cache in the event loop; whatever may wait for the disk runs in a thread.
-    Every method that touches the disk raises `LogStorageError` when the log dir is offline.
+    An append is one vectored write to the page cache in the event loop; whatever may wait for the
+    disk runs in a thread. Every method that touches the disk raises `LogStorageError` when the log
+    dir is offline.
 
-    A change may have to wait for another one. Its `admit` callback runs after that wait, in the same step as the change begins, and
-    raises to prevent it: that is where leadership is checked.
+    A change may have to wait for another one. Its `admit` callback runs after that wait, in the
+    same step as the change begins, and raises to prevent it: that is where leadership is checked.
 
     Attributes:
-        checked_epoch: The leader epoch for which the log was last found fit to lead, or -1 if it has not been since it was opened.
+        checked_epoch: The leader epoch for which the log was last found fit to lead, or -1 if it
+            has not been since it was opened.
     """
 
     _state: LogState
@@ -296,7 +298,9 @@ class PartitionLog(Log):
         return info
 
     async def skip_to(self, offset: int, *, leader_epoch: int, admit: Callable[[], None]) -> None:
-        """Durably fills the log up to an offset with batches that have no records, so that no record gets those offsets. Idempotent."""
+        """Durably fills the log up to an offset with batches that have no records, so that no
+        record gets those offsets. Idempotent.
+        """
         while self.log_end_offset < offset:
             batch = filler(range(self.log_end_offset, offset), leader_epoch)
             origin = AppendOrigin.REPLICATION
@@ -352,7 +356,10 @@ class PartitionLog(Log):
         log_start_offset: int | None = None,
         admit: Callable[[], None] = admit_always,
     ) -> None:
-        """Empties the log; the next record gets `offset`. `log_start_offset` may be lower (tiered bootstrap, Kafka's TierStateMachine)."""
+        """Empties the log; the next record gets `offset`.
+
+        `log_start_offset` may be lower (tiered bootstrap, Kafka's TierStateMachine).
+        """
         async with self._restructuring:
             admit()
             with self._guard:
@@ -434,7 +441,9 @@ class PartitionLog(Log):
 
     @property
     def may_be_compacted(self) -> bool:
-        """Whether compaction may have removed records that another replica has, under the present policy or an earlier one."""
+        """Whether compaction may have removed records that another replica has, under the present
+        policy or an earlier one.
+        """
         return self.config.compact or self._state.was_compacted
 
     async def flush(self) -> None:

@@ -1,4 +1,7 @@
-"""What it means to a broker that a topic is in the trash. Other modules do not test for that, and use a `Presence` instead."""
+"""What it means to a broker that a topic is in the trash.
+
+Other modules do not test for that, and use a `Presence` instead.
+"""
 
 from typing import Final, NamedTuple
 
@@ -12,10 +15,13 @@ class Presence(NamedTuple):
     """`LIVE` or `DELETED`. Both are replicated, elect leaders, move and are tiered.
 
     Attributes:
-        owns_name: Requests, directories and checkpoint files find it by name. Otherwise another topic may have that.
-        has_clients: Its logs count in lag and usage. Otherwise they open after others, and hold no file between two uses.
+        owns_name: Requests, directories and checkpoint files find it by name. Otherwise another
+            topic may have that.
+        has_clients: Its logs count in lag and usage. Otherwise they open after others, and hold no
+            file between two uses.
         expires: Retention and compaction apply.
-        is_audited: The manager's audit records where its logs end, and what cannot be read. Otherwise its leaders tell.
+        is_audited: The manager's audit records where its logs end, and what cannot be read.
+            Otherwise its leaders tell.
     """
 
     owns_name: bool

@@ -110,7 +110,9 @@ def local_aborted_transactions(
 def aborted_transactions(
     state: LogState, from_base_offset: int, fetch_offset: int, upper_bound: int
 ) -> Sequence[AbortedTransaction]:
-    """The aborted transactions that overlap [fetch_offset, upper_bound), from the indexes of the segments from `from_base_offset` on."""
+    """The aborted transactions that overlap [fetch_offset, upper_bound), from the indexes of the
+    segments from `from_base_offset` on.
+    """
     aborted: list[AbortedTransaction] = []
     for segment in state.segments.from_offset(from_base_offset):
         chosen, complete = collect_aborted(

@@ -47,8 +47,9 @@ class LogState(BaseState):
     def checkpointed_recovery_point(self) -> int:
         """The recovery point to write to the checkpoint file.
 
-        Finishing a segment adds to its indexes, so a segment that is active, or was not flushed since it was finished, must be
-        recovered after a crash even if all of its records are on the disk.
+        Finishing a segment adds to its indexes, so a segment that is active, or was not flushed
+        since it was finished, must be recovered after a crash even if all of its records are on the
+        disk.
         """
         if self.closed:
             return self.recovery_point

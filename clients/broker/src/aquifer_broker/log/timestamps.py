@@ -12,7 +12,9 @@ logger = structlog.get_logger(__name__)
 
 
 def in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple[int, int] | None:
-    """The timestamp and offset of a batch's first record that is at or after both `timestamp_ms` and `start_offset`, if any."""
+    """The timestamp and offset of a batch's first record that is at or after both `timestamp_ms`
+    and `start_offset`, if any.
+    """
     if batch.timestamp_type is TimestampType.LOG_APPEND_TIME:
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
     try:

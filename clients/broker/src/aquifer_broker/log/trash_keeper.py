@@ -1,4 +1,6 @@
-"""Opens the logs of hidden topics, and erases those of deleted ones once the cluster no longer keeps them or their disk is nearly full."""
+"""Opens the logs of hidden topics, and erases those of deleted ones once the cluster no longer
+keeps them or their disk is nearly full.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable
@@ -41,7 +43,10 @@ type AskFates = Callable[[Collection[KafkaUuid]], Awaitable[TopicFates]]
 
 
 async def close_for_trash(log: PartitionLog) -> bool:
-    """Closes a log that will be opened again, and returns whether it needs no recovery then. A full disk gets no write."""
+    """Closes a log that will be opened again, and returns whether it needs no recovery then.
+
+    A full disk gets no write.
+    """
     is_clean = False
     if log.is_online and await on_disk(is_writable, log.directory):
         await log.wait_restructured()
@@ -53,12 +58,15 @@ async def close_for_trash(log: PartitionLog) -> bool:
 
 
 class TrashKeeper:
-    """The trashed logs of a broker. Its owner enters `loop`, which makes no call while all its logs are open, and `space_loop`.
+    """The trashed logs of a broker.
+
+    Its owner enters `loop`, which makes no call while all its logs are open, and `space_loop`.
 
     Attributes:
         logs: All of them. The owner adds a log whose directory it has just renamed to `*-stray`.
         open_logs: Those that are open, because their topics are hidden.
-        given_up: The partitions whose replica here is offline and may have lost its log. Only one with a shortage may return while it is hidden.
+        given_up: The partitions whose replica here is offline and may have lost its log. Only one
+            with a shortage may return while it is hidden.
         listeners: Are called when an entry of `given_up` is set, before its log is closed.
     """
 
@@ -111,7 +119,10 @@ class TrashKeeper:
                     await on_disk(trash.remove_note, log)
 
     def busy_logs(self, *, settle: bool = False) -> list[PartitionLog]:
-        """Returns the open logs that need periodic work. With `settle`, those with nothing to tier or flush then rest until they change."""
+        """Returns the open logs that need periodic work.
+
+        With `settle`, those with nothing to tier or flush then rest until they change.
+        """
         logs = [self.open_logs[e] for e in (self._busy.take() if settle else self._busy.peek())]
         for log in logs:
             must_flush = log.config.flush_ms < LONG_MAX and log.recovery_point < log.log_end_offset
@@ -157,7 +168,10 @@ class TrashKeeper:
             await self._close(partition, is_needed=is_needed)
 
     async def write_checkpoints(self) -> None:
-        """Updates the notes of the logs that have changed. A log whose note cannot be written is given up, but not erased."""
+        """Updates the notes of the logs that have changed.
+
+        A log whose note cannot be written is given up, but not erased.
+        """
         async with self._noting:
             for partition in self._unnoted.take():
                 async with self._locks.hold(partition):

@@ -35,7 +35,9 @@ class Usage(Protocol):
         """The offsets and size of the records that still need WAL files, or None if there are none."""
 
     def growth(self) -> LogGrowth | None:
-        """The growth since the first record or, if the first segment was loaded from disk, since that segment's newest record."""
+        """The growth since the first record or, if the first segment was loaded from disk, since
+        that segment's newest record.
+        """
 
     def records_per_batch(self) -> float:
         """The average in the newest diskless segment, or else in the active one; 0 if unknown."""
@@ -66,7 +68,9 @@ class LogUsage:
         return LogGrowth(first.max_timestamp_ms, self._state.end_of(first), size_bytes)
 
     def records_per_batch(self) -> float:
-        """Estimates a classic segment's batches from its offset index, which has an entry for each only if they exceed the index interval."""
+        """Estimates a classic segment's batches from its offset index, which has an entry for each
+        only if they exceed the index interval.
+        """
         state = self._state
         active = state.segments.active
         summary = next(reversed(state.segments.diskless.values()), None)
@@ -114,7 +118,10 @@ def active_segment(
     diskless: WalBatches | None,
     diskless_segment_ms: int | None,
 ) -> ActiveSegment:
-    """Describes an active segment. Local retention and the age limit of diskless segments roll it even without appends."""
+    """Describes an active segment.
+
+    Local retention and the age limit of diskless segments roll it even without appends.
+    """
     idle_ms = []
     retention_ms = config.effective_local_retention_ms
     if config.delete and retention_ms >= 0 and max_timestamp_ms >= 0:

@@ -48,7 +48,10 @@ class AppendInfo(NamedTuple):
 
 
 class LogOffsets(NamedTuple):
-    """All offsets of a log at one moment (KIP-405). `highest_offset_in_remote_storage` is -1 if nothing is known to be copied."""
+    """All offsets of a log at one moment (KIP-405).
+
+    `highest_offset_in_remote_storage` is -1 if nothing is known to be copied.
+    """
 
     log_start_offset: int
     local_log_start_offset: int

@@ -33,9 +33,12 @@ class LoginRefusedError(ConnectionError):
 
 
 class Peer(Protocol):
-    """One connection to a broker, opened on demand. Concurrent requests are pipelined in the order of the calls.
+    """One connection to a broker, opened on demand.
 
-    Nothing is retried. Both methods raise `UnavailableError` when there is no response in time; the request may have taken effect.
+    Concurrent requests are pipelined in the order of the calls.
+
+    Nothing is retried. Both methods raise `UnavailableError` when there is no response in time; the
+    request may have taken effect.
     """
 
     async def request(self, api_key: ApiKey, version: int, values: Mapping[str, Any]) -> Any:
@@ -225,7 +228,10 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
             lane.disconnect("this broker is stopping")
 
     def peer(self, broker_id: int, lane: str) -> Peer:
-        """The connection to a broker for one purpose. Responses come in order, so slow requests need a lane of their own."""
+        """The connection to a broker for one purpose.
+
+        Responses come in order, so slow requests need a lane of their own.
+        """
         if (broker_id, lane) not in self._lanes:
             self._lanes[broker_id, lane] = _Lane(self, broker_id)
         return self._lanes[broker_id, lane]
@@ -250,7 +256,8 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
                 )
         except OSError as error:
             raise ConnectionError(
-                f"cannot connect to its inter-broker listener {endpoint.host}:{endpoint.port}: {str(error) or 'timed out'}"
+                f"cannot connect to its inter-broker listener {endpoint.host}:{endpoint.port}: "
+                f"{str(error) or 'timed out'}"
             ) from error
         return connection
 
@@ -260,7 +267,10 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
         }
 
     def _drop_stale_connections(self, change: ClusterChange) -> None:
-        """Disconnects from brokers whose registration changed. A vanished machine closes no socket, and its successor must not wait for the deadline."""
+        """Disconnects from brokers whose registration changed.
+
+        A vanished machine closes no socket, and its successor must not wait for the deadline.
+        """
         if change.brokers_changed:
             before, self._registrations = self._registrations, self._current_registrations()
             for (broker_id, _), lane in self._lanes.items():

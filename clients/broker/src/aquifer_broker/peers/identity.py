@@ -1,7 +1,8 @@
 """How brokers recognise each other.
 
-A broker's client id contains its incarnation, a random id that it registers with the metadata service and that no Kafka API reveals.
-So neither a Kafka client nor a replaced process can pass for it. With an authorizer, its principal also needs ClusterAction.
+A broker's client id contains its incarnation, a random id that it registers with the metadata
+service and that no Kafka API reveals. So neither a Kafka client nor a replaced process can pass for
+it. With an authorizer, its principal also needs ClusterAction.
 """
 
 import hmac
@@ -40,7 +41,9 @@ class PeerIdentity:
         return broker_id if broker_id is not None and self._is_authorized(client) else None
 
     async def awaited_sender(self, client: Client, client_id: str) -> int | None:
-        """Does the same after a short wait for the view, because a new broker's first request can overtake its registration."""
+        """Does the same after a short wait for the view, because a new broker's first request can
+        overtake its registration.
+        """
         if (sender := self.sender(client, client_id)) is not None:
             return sender
         if self._may_be_broker(client, client_id) and self._is_authorized(client):

@@ -1,7 +1,10 @@
-"""Inter-broker requests that the Kafka protocol lacks. They use its framing, with API keys far above its own.
+"""Inter-broker requests that the Kafka protocol lacks.
 
-Request: kind (int16), header version (int16, 0), correlation id (int32), lengths of client id and W3C traceparent (int16 each), those two
-strings, payload. Response: correlation id (int32), Kafka error code (int16), payload. A changed payload format needs a new kind.
+They use its framing, with API keys far above its own.
+
+Request: kind (int16), header version (int16, 0), correlation id (int32), lengths of client id and
+W3C traceparent (int16 each), those two strings, payload. Response: correlation id (int32), Kafka
+error code (int16), payload. A changed payload format needs a new kind.
 """
 
 import struct

@@ -41,7 +41,9 @@ def _misses(one: BrokerInfo, other: BrokerInfo) -> bool:
 def watch_brokers(
     node_id: int, view: ClusterView, client: PeerClient, lease: BrokerLease, peers: Peers
 ) -> SupervisedLoop:
-    """Returns a loop that dials all brokers while one is silent or misses this one, and announces those that are silent."""
+    """Returns a loop that dials all brokers while one is silent or misses this one, and announces
+    those that are silent.
+    """
     missed_until_s: dict[int, float] = {}
 
     async def silent(brokers: Iterable[BrokerInfo], wait_s: float) -> list[BrokerInfo]:

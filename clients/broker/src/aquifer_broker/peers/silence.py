@@ -14,7 +14,10 @@ def is_silence(error: BaseException) -> bool:
 
 
 async def leads_nowhere(host: str, port: int, wait_s: float) -> bool:
-    """Whether a name is unknown or its address silent. A proxy, or the kernel of a busy process, accepts or refuses the connection."""
+    """Whether a name is unknown or its address silent.
+
+    A proxy, or the kernel of a busy process, accepts or refuses the connection.
+    """
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(wait_s) as limit:

@@ -13,9 +13,9 @@ _SENDER_SHARES: Final = 4
 class ResponseBudget:
     """Bytes of responses held for clients that have not read them yet.
 
-    Never blocks: when little is left a fetch gets less, down to `floor_bytes`, so that a slow consumer
-    cannot stop the others and memory stays below limit + floor * connections (one batch may exceed it). Records count from when they
-    were read.
+    Never blocks: when little is left a fetch gets less, down to `floor_bytes`, so that a slow
+    consumer cannot stop the others and memory stays below limit + floor * connections (one batch
+    may exceed it). Records count from when they were read.
 
     Other content cannot be cut short, so it is refused instead: see `claim`.
     """

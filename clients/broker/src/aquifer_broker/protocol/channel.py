@@ -42,7 +42,10 @@ class Dispatch(Protocol):
     def __call__(
         self, frame: memoryview, client: Client
     ) -> Awaitable[Reply | Deferred[Reply] | None]:
-        """Returns the response, or None for Produce with acks=0 and for a dropped request. An `AquiferError` closes the connection."""
+        """Returns the response, or None for Produce with acks=0 and for a dropped request.
+
+        An `AquiferError` closes the connection.
+        """
         ...
 
 
@@ -115,7 +118,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
         return self._dispatching or bool(self._pending)
 
     def is_idle_since(self, oldest_s: float) -> bool:
-        """Whether the connection has waited for its client, without traffic, since `oldest_s`. A throttled connection is not idle."""
+        """Whether the connection has waited for its client, without traffic, since `oldest_s`.
+
+        A throttled connection is not idle.
+        """
         waits_for_client = not self.busy or not self._drained.is_set()
         return (
             waits_for_client
@@ -124,7 +130,9 @@ class KafkaChannel(asyncio.BufferedProtocol):
         )
 
     def holds_up_others_since(self, oldest_s: float) -> bool:
-        """Whether the connection holds request budget, and has neither sent nor read enough since `oldest_s` to release it."""
+        """Whether the connection holds request budget, and has neither sent nor read enough since
+        `oldest_s` to release it.
+        """
         return self._state.is_stalled_since(oldest_s) or (
             not self._drained.is_set() and self._has_large_request_since(oldest_s)
         )
@@ -222,7 +230,9 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._transport.abort()
 
     async def serve(self) -> None:
-        """Starts requests in order, including those that arrived before the client left, and responds in the same order."""
+        """Starts requests in order, including those that arrived before the client left, and
+        responds in the same order.
+        """
         try:
             await self._serve_requests()
             await self._wait_for_pending(0)
@@ -289,7 +299,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
                 await self._wait_for_pending(
                     self._max_pending_weight - 1 if api == self._pending_api else 0
                 )
-            # A deferred response has muted the client. If it has the request budget's turn, others must not wait for that meanwhile.
+            # A deferred response has muted the client. If it has the request budget's turn, others
+            # must not wait for that meanwhile.
             if client.muted_until_s and not self._state.has_turn:
                 await self._wait_until_unmuted()
             reply = await self._server.dispatch(frame, client)

@@ -43,7 +43,9 @@ class Authentication(Protocol):
 
 
 class Route(NamedTuple):
-    """How a producer is routed for a coordinated partition: whether Metadata sends it here in a leader epoch, and until which monotonic time it is refused."""
+    """How a producer is routed for a coordinated partition: whether Metadata sends it here in a
+    leader epoch, and until which monotonic time it is refused.
+    """
 
     leader_epoch: int
     is_here: bool
@@ -51,7 +53,9 @@ class Route(NamedTuple):
 
 
 class Referral(NamedTuple):
-    """The last fetch that sent a consumer to a read replica which Metadata omits, its monotonic time, and how many did in a row."""
+    """The last fetch that sent a consumer to a read replica which Metadata omits, its monotonic
+    time, and how many did in a row.
+    """
 
     correlation_id: int
     time_s: float
@@ -162,10 +166,12 @@ class Client:
 
 @dataclass(frozen=True, slots=True)
 class Deferred[T]:
-    """The result of a request whose ordered part is done, so that the connection's next request of the same API may start.
+    """The result of a request whose ordered part is done, so that the connection's next request of
+    the same API may start.
 
-    `complete` is awaited once all earlier responses are sent. It must only wait for work that is already running, and have a deadline.
-    A small response may have a lower `weight`, at least 1, so that more requests can be in flight.
+    `complete` is awaited once all earlier responses are sent. It must only wait for work that is
+    already running, and have a deadline. A small response may have a lower `weight`, at least 1, so
+    that more requests can be in flight.
     """
 
     complete: Callable[[], Awaitable[T]]

@@ -159,7 +159,9 @@ class ConnectionState:
 
     @property
     def _is_ahead(self) -> bool:
-        """Whether the incomplete request is being read ahead: even if it were complete, it would wait for an earlier one."""
+        """Whether the incomplete request is being read ahead: even if it were complete, it would
+        wait for an earlier one.
+        """
         return self._is_serving or bool(self._queue)
 
     def _continue_frame(self) -> None:

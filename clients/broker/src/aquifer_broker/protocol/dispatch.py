@@ -230,7 +230,10 @@ class Dispatcher:
     def _refuse(
         self, header: _Header, client: Client, error: InvalidRequestError, *, has_no_effect: bool
     ) -> Reply:
-        """Returns the response that refuses a request. If that would be untrue or impossible, raises the error, which closes the connection."""
+        """Returns the response that refuses a request.
+
+        If that would be untrue or impossible, raises the error, which closes the connection.
+        """
         api_key, version, _ = header
         if (now_s := time.monotonic()) >= self._next_log_s:
             self._next_log_s = now_s + _REFUSAL_LOG_INTERVAL_S

@@ -77,7 +77,9 @@ class Pacer:
             self._leave(pace)
 
     async def keeping_admission[T](self, pace: Pace, work: Awaitable[T], max_s: float) -> T:
-        """Awaits `work`, during which the request counts as admitted for up to `max_s`, even while it waits for something else."""
+        """Awaits `work`, during which the request counts as admitted for up to `max_s`, even while
+        it waits for something else.
+        """
         self._working[pace] += 1
         leave = functools.cache(lambda: self._leave(pace))  # only once
         timer = asyncio.get_running_loop().call_later(max_s, leave)
@@ -126,7 +128,11 @@ class Pacer:
         asyncio.get_running_loop().call_soon(self._after_turn, time.thread_time())
 
     def _after_turn(self, granted_s: float) -> None:
-        """Grants the next turn. After a long turn it first waits half as long, because other work needs many iterations of the loop."""
+        """Grants the next turn.
+
+        After a long turn it first waits half as long, because other work needs many iterations of
+        the loop.
+        """
         used_s = time.thread_time() - granted_s
         if used_s > _LONG_TURN_S:
             asyncio.get_running_loop().call_later(used_s / 2, self._grant)

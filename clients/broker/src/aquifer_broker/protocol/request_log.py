@@ -19,7 +19,9 @@ _threshold = LOG_LEVELS.threshold(_NAME)
 
 
 def record_request(header: tuple[ApiKey, int, int], client: Client, started_s: float) -> None:
-    """Records a request. The log line omits the body, which may hold credentials, and the client id, which for a broker is a secret."""
+    """Records a request. The log line omits the body, which may hold credentials, and the client
+    id, which for a broker is a secret.
+    """
     duration_s = time.perf_counter() - started_s
     api_key, version, correlation_id = header
     request_served(api_key, duration_s)

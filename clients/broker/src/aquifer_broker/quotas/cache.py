@@ -41,7 +41,10 @@ class QuotaCache:
         )
 
     async def start(self, starting: AsyncExitStack, view: ClusterView) -> None:
-        """Loads the quotas and follows them until `starting` closes. A broker starts even if they cannot be read yet."""
+        """Loads the quotas and follows them until `starting` closes.
+
+        A broker starts even if they cannot be read yet.
+        """
         await self._try_refresh()
         follow = partial(self._follow, view)
         await starting.enter_async_context(

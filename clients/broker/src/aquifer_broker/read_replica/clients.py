@@ -102,7 +102,8 @@ class SourceClient:
     async def measured_ends(
         self, partitions: Sequence[TopicIdPartition], reported_within_s: float
     ) -> list[tuple[TopicIdPartition, MeasuredEnd]]:
-        """Returns the log ends of at most 2,000 partitions, from Apache Kafka's latest reports and from the leaders of broker nodes.
+        """Returns the log ends of at most 2,000 partitions, from Apache Kafka's latest reports and
+        from the leaders of broker nodes.
 
         The partitions of a service that fails are missing.
         """

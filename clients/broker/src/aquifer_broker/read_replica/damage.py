@@ -34,7 +34,10 @@ def unreadable(tip: TopicIdPartition, offset: int, cause: str) -> Finding:
     return FindingCode.OFFSETS_UNREADABLE.found_in(
         tip,
         f"offset {offset} of {tip.topic}-{tip.partition} cannot be read: {cause}",
-        f"at the source, run `aquifer scrub {shell_arguments(tip.topic, tip.partition)}`, and restore the object or its key",
+        (
+            f"at the source, run `aquifer scrub {shell_arguments(tip.topic, tip.partition)}`, and "
+            "restore the object or its key"
+        ),
     )
 
 

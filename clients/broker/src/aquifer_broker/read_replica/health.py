@@ -21,7 +21,8 @@ _MAX_PARTITIONS: Final = 20
 class ReadHealth:
     """What keeps this broker from reading. The owner enters `loop`.
 
-    A finding of the probe counts once two runs in a row have it, because a restart or a deletion at the source can fail one.
+    A finding of the probe counts once two runs in a row have it, because a restart or a deletion at
+    the source can fail one.
     """
 
     def __init__(
@@ -30,7 +31,9 @@ class ReadHealth:
         losses: Callable[[], Iterable[Finding]],
         outage: Callable[[], Awaitable[Finding | None]] | None = None,
     ) -> None:
-        """`losses` returns the withheld topics, and the lost segments that loads and consumers have met. `outage` is a quick check whose finding counts at once."""
+        """`losses` returns the withheld topics, and the lost segments that loads and consumers have
+        met. `outage` is a quick check whose finding counts at once.
+        """
         self._outage = outage
         self._probe = probe
         self._losses = losses

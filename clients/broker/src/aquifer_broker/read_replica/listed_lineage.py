@@ -11,7 +11,8 @@ def listed_lineage(
 ) -> tuple[list[LeaderEpochEntry], bool]:
     """Returns the epochs that lead to `last_epoch`, oldest first, and whether they are all of them.
 
-    They are not if an epoch begins with a segment, and an unclean election has left several epochs with the offset before it.
+    They are not if an epoch begins with a segment, and an unclean election has left several epochs
+    with the offset before it.
     """
     first: dict[int, int] = {}
     last: dict[int, int] = {}

@@ -23,7 +23,8 @@ _REMEMBERED_S: Final = 60.0
 class NewTopics:
     """Asks the source about the topics that clients name and the view lacks, at most once a second.
 
-    A client that keeps asking for a missing topic waits only the first time, since its fetches may share the connection.
+    A client that keeps asking for a missing topic waits only the first time, since its fetches may
+    share the connection.
     """
 
     def __init__(
@@ -40,7 +41,10 @@ class NewTopics:
         )
 
     async def wait_for(self, names: Collection[str]) -> None:
-        """Waits until the view has those of the topics that the source has. It gives up after 5 s, or if the source fails."""
+        """Waits until the view has those of the topics that the source has.
+
+        It gives up after 5 s, or if the source fails.
+        """
         served = [name for name in names if self._pattern.fullmatch(name)]
         if unasked := [name for name in served if name not in self._missing]:
             with suppress(AquiferError, TimeoutError):

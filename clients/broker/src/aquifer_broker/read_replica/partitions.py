@@ -50,7 +50,10 @@ class _OpenPartition:
 
 
 class SourcePartitions:
-    """The open partitions; closed ones cost nothing here or at the source. The owner enters `loop` and calls `close`."""
+    """The open partitions; closed ones cost nothing here or at the source.
+
+    The owner enters `loop` and calls `close`.
+    """
 
     def __init__(
         self,
@@ -254,7 +257,9 @@ def _suspend(opened: _OpenPartition) -> None:
 
 
 def _may_give_up(tiered: SourceRange, before: SourceRange) -> bool:
-    """Whether served records may be gone: the end has fallen, or lies in an epoch that is not known to begin after them."""
+    """Whether served records may be gone: the end has fallen, or lies in an epoch that is not known
+    to begin after them.
+    """
     if not (before.is_known and tiered.is_known):
         return False
     if max(before.start_offset, tiered.start_offset) >= before.end_offset:

@@ -49,9 +49,12 @@ class _UnusableError(Exception):
 
 
 class SourceProbe:
-    """Reads the newest segment of up to three partitions. It keeps to them, so the source answers from its caches.
+    """Reads the newest segment of up to three partitions.
 
-    `partitions` lists the replica's, and `is_known` tests for one of them. `check_storage` raises unless a storage service is ready.
+    It keeps to them, so the source answers from its caches.
+
+    `partitions` lists the replica's, and `is_known` tests for one of them. `check_storage` raises
+    unless a storage service is ready.
     """
 
     def __init__(

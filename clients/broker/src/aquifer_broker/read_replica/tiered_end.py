@@ -40,7 +40,10 @@ class TieredEnds:
         self.damaged = damaged or DamagedPartitions()
 
     async def read(self, tip: TopicIdPartition, extent: SourceRange) -> TieredEnd:
-        """Returns the tiered end. Raises `AquiferError` if a service is unavailable, or too much is lost to serve anything."""
+        """Returns the tiered end.
+
+        Raises `AquiferError` if a service is unavailable, or too much is lost to serve anything.
+        """
         damage = self.damaged.recent(tip, extent)
         if damage is None:
             load = _Load(self._metadata, self._storage, tip, extent)
@@ -144,7 +147,9 @@ class _Load:
         return None
 
     async def _earlier_stable_offset(self, lineage: LeaderEpochCache) -> int | None:
-        """Returns the lower bound that the newest readable snapshot gives; None if segments are lost and none is readable."""
+        """Returns the lower bound that the newest readable snapshot gives; None if segments are
+        lost and none is readable.
+        """
         start, end = self._extent.start_offset, self._extent.end_offset
         earlier = [
             segment
@@ -173,7 +178,8 @@ class _Load:
             transactions = open_transactions(snapshot or b"")
         except CorruptIndexError:
             return None
-        # Before a loss, an outcome in the snapshot stands in for the marker; `SegmentOutcomes` hides the aborted records.
+        # Before a loss, an outcome in the snapshot stands in for the marker; `SegmentOutcomes`
+        # hides the aborted records.
         is_before_loss = self.loss is not None and segment.end_offset < self.loss[0]
         begun = (
             first_offset
@@ -199,7 +205,10 @@ def _ends_in(segment: RemoteLogSegmentMetadata, lineage: LeaderEpochCache) -> bo
 
 
 def _spread(segments: Sequence[RemoteLogSegmentMetadata]) -> Iterator[RemoteLogSegmentMetadata]:
-    """Yields the first segments, then ever fewer, and the last one. A partition that is lost as a whole thus costs few requests."""
+    """Yields the first segments, then ever fewer, and the last one.
+
+    A partition that is lost as a whole thus costs few requests.
+    """
     number = 0
     while number < len(segments) - 1:
         yield segments[number]

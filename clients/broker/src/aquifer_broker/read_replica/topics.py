@@ -106,9 +106,11 @@ class SourceTopicsFollower:
     async def _unreported(
         self, absent: Sequence[TopicInfo], listed: SourceTopics
     ) -> set[KafkaUuid]:
-        """Returns the unlisted topics that have tiered records, but that no leader has reported to the source's database.
+        """Returns the unlisted topics that have tiered records, but that no leader has reported to
+        the source's database.
 
-        That is so after a rebuild, until Kafka's brokers report again. The database keeps the last report of a deleted topic.
+        That is so after a rebuild, until Kafka's brokers report again. The database keeps the last
+        report of a deleted topic.
         """
         if not (absent and listed.is_apache_kafka):
             return set()

@@ -12,7 +12,9 @@ from aquifer_broker.replication.selector import RackConsumer
 
 
 class CoordinatedPartition(Partition):
-    """A partition whose log is a tail: the latest committed batches, in memory. The home leads, which means that it tiers and serves share groups.
+    """A partition whose log is a tail: the latest committed batches, in memory.
+
+    The home leads, which means that it tiers and serves share groups.
 
     Attributes:
         is_ready: The tail has reached the journal's end once.
@@ -52,7 +54,8 @@ class CoordinatedPartition(Partition):
     ) -> int | ErrorCode | None:
         """The home chooses the broker that serves the partition in the consumer's rack.
 
-        A low replication factor can keep that broker out of Metadata. librdkafka goes there anyway; Java's consumer comes back, and is served here.
+        A low replication factor can keep that broker out of Metadata. librdkafka goes there anyway;
+        Java's consumer comes back, and is served here.
         """
         if consumer.is_like_kafkajs and not has_epoch:
             return None  # It would wait five minutes for a read replica that has left the cluster.

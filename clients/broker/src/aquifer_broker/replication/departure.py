@@ -125,7 +125,9 @@ class Departure:
             self.intent = Intent.LEAVING
 
     def _endangered(self, staying: Collection[int]) -> list[Replica]:
-        """The partitions that would fall below their minimum ISR. It leaves out those without a spare replica, for which no wait would help."""
+        """The partitions that would fall below their minimum ISR. It leaves out those without a
+        spare replica, for which no wait would help.
+        """
         return [
             replica
             for replica in self._partitions.replicas()

@@ -71,7 +71,8 @@ class _Followed:
 class ReplicaFetcher:
     """Replicates the partitions that one broker leads, while the context is open.
 
-    A partition that fails, is throttled or needs its log repaired leaves the fetch session for that time, so it never delays others.
+    A partition that fails, is throttled or needs its log repaired leaves the fetch session for that
+    time, so it never delays others.
     """
 
     def __init__(
@@ -279,7 +280,10 @@ class ReplicaFetcher:
             self._repair(followed, log.confirm_records)
 
     async def _save_start(self, followed: _Followed, before: int) -> None:
-        """Checkpoints a log start before the leader hears of it. Otherwise a crash and an election would undo DeleteRecords."""
+        """Checkpoints a log start before the leader hears of it.
+
+        Otherwise a crash and an election would undo DeleteRecords.
+        """
         while followed.follower.is_current:
             try:
                 await self._context.write_checkpoints()

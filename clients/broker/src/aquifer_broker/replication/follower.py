@@ -30,7 +30,9 @@ LOCAL_START_ANSWER: Final = struct.Struct(">qi")
 
 
 class RemoteBootstrap(Protocol):
-    """Restarts a log after the remote segment that holds `offset` in `epoch`, with its leader epochs and producer state."""
+    """Restarts a log after the remote segment that holds `offset` in `epoch`, with its leader
+    epochs and producer state.
+    """
 
     async def __call__(
         self, log: Log, *, offset: int, epoch: int, log_start_offset: int, admit: Callable[[], None]
@@ -78,8 +80,9 @@ class FollowerLog:
     def must_flush(self, node_id: int) -> bool:
         """Whether the next fetch may complete a move to this broker, while its copy is not on disk.
 
-        The move then deletes a replica, so a power failure here could lose the whole log. Under steady writes, a replica that flushed
-        before every fetch would never catch up, so the last second's records may stay unflushed, as they may on the leader.
+        The move then deletes a replica, so a power failure here could lose the whole log. Under
+        steady writes, a replica that flushed before every fetch would never catch up, so the last
+        second's records may stay unflushed, as they may on the leader.
         """
         log = self.log
         return (
@@ -192,7 +195,10 @@ class FollowerLog:
             await on_disk(fsync_directory, log.directory)
 
     async def _local_start(self, leader: Peer) -> tuple[int, int]:
-        """Asks for the fields of `LOCAL_START_ANSWER`. Kafka's requests do that by name, which a hidden topic does not own."""
+        """Asks for the fields of `LOCAL_START_ANSWER`.
+
+        Kafka's requests do that by name, which a hidden topic does not own.
+        """
         if not self.log.config.presence.owns_name:
             tip = self.log.topic_id_partition
             request = LOCAL_START_REQUEST.pack(tip.topic_id.raw, tip.partition, self.leader_epoch)

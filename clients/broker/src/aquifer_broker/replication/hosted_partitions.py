@@ -66,15 +66,18 @@ class LeadershipListener:
 
 
 class HostedPartitions:
-    """Follows a `ClusterView`; `loop`, entered by the owner, applies changes in order and retries what fails.
+    """Follows a `ClusterView`; `loop`, entered by the owner, applies changes in order and retries
+    what fails.
 
-    A recovering leader stays inactive until its log has been checked, `ReplicaReporter` has reported
-    where it resumes, and the view shows the recovery as complete.
+    A recovering leader stays inactive until its log has been checked, `ReplicaReporter` has
+    reported where it resumes, and the view shows the recovery as complete.
 
-    A log that the cluster has recorded here and that this broker lacks is neither begun nor opened. `ReplicaReporter`
-    reports it as missing, and the cluster drops the record once the replica can be refilled or is given up.
+    A log that the cluster has recorded here and that this broker lacks is neither begun nor opened.
+    `ReplicaReporter` reports it as missing, and the cluster drops the record once the replica can
+    be refilled or is given up.
 
-    A hidden topic is replicated and tiered like any other, and nothing in it expires. Only `find`, `hosted_leader` and the listings have it.
+    A hidden topic is replicated and tiered like any other, and nothing in it expires. Only `find`,
+    `hosted_leader` and the listings have it.
 
     Attributes:
         awaited: Logs that are not hosted yet because remote storage may have records that they
@@ -287,7 +290,9 @@ class HostedPartitions:
         self.loop.wake()
 
     async def wait_settled(self, timeout_s: float) -> bool:
-        """Waits until the current view is applied, pending remote checks were attempted and checked logs lead; False on timeout."""
+        """Waits until the current view is applied, pending remote checks were attempted and checked
+        logs lead; False on timeout.
+        """
         try:
             async with asyncio.timeout(timeout_s):
                 await self._settled.wait()
@@ -341,7 +346,9 @@ class HostedPartitions:
             self._retry(tip, hosted.log.config.presence)
 
     async def write_checkpoints(self) -> None:
-        """Writes the checkpoints, as needed after shortening a held-back log: a stale recovery point would exempt its next records from crash recovery."""
+        """Writes the checkpoints, as needed after shortening a held-back log: a stale recovery
+        point would exempt its next records from crash recovery.
+        """
         await self._logs.write_checkpoints()
 
     def _demand(self, topic_id_partition: TopicIdPartition) -> None:
@@ -448,7 +455,11 @@ class HostedPartitions:
             hosted.start()
 
     def _may_act(self, info: PartitionInfo) -> bool:
-        """Whether this process may take its role. Until the view has its registration, the roles are those of the previous process, whose log may be lost."""
+        """Whether this process may take its role.
+
+        Until the view has its registration, the roles are those of the previous process, whose log
+        may be lost.
+        """
         if self._view.is_replaced:
             return False
         is_registered = self._view.broker_epoch >= 0
@@ -456,7 +467,10 @@ class HostedPartitions:
         return self._node_id in info.replicas and (is_registered or is_first)
 
     def _must_await_remote(self, log: PartitionLog, info: PartitionInfo) -> bool:
-        """Whether a log must be compared with remote storage first. A follower gets what it lacks from its leader instead."""
+        """Whether a log must be compared with remote storage first.
+
+        A follower gets what it lacks from its leader instead.
+        """
         follows = len(info.replicas) > 1 and info.leader not in (NO_LEADER, self._node_id)
         is_unchecked = self._is_recovering(info) and log.checked_epoch != info.leader_epoch
         may_lack_records = log.may_lack_records or (is_unchecked and log.tiering_enabled)
@@ -506,7 +520,9 @@ class HostedPartitions:
     async def _apply_topics(
         self, names: Mapping[_Topic, Collection[int] | None], *, may_postpone: bool
     ) -> None:
-        """Applies topics. With `may_postpone`, hidden ones are left for later once there is work that a client may be waiting for."""
+        """Applies topics. With `may_postpone`, hidden ones are left for later once there is work
+        that a client may be waiting for.
+        """
 
         def pending() -> Iterator[tuple[TopicIdPartition, LogConfig]]:
             for topic_id_partition, config in self._configured_partitions(names):
@@ -667,7 +683,10 @@ class HostedPartitions:
         return is_registering and not self._logs.is_stored(topic_id_partition)
 
     async def _skip_lost_offsets(self, log: PartitionLog, info: PartitionInfo) -> bool:
-        """Takes a recovering leader's log past the offsets of a log that was given up. Returns False if the partition has changed meanwhile."""
+        """Takes a recovering leader's log past the offsets of a log that was given up.
+
+        Returns False if the partition has changed meanwhile.
+        """
         if log.recovery_point >= info.min_resume_offset:
             return True
 

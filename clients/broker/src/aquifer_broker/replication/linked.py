@@ -7,7 +7,10 @@ from aquifer_broker.replication.partition import Role
 
 
 class LinkedPartition(CoordinatedPartition):
-    """Serves the copied segments. Its leader epoch is above those of its batches and its lineage, which are the source's."""
+    """Serves the copied segments.
+
+    Its leader epoch is above those of its batches and its lineage, which are the source's.
+    """
 
     writes_batches = False
 
@@ -17,7 +20,9 @@ class LinkedPartition(CoordinatedPartition):
         self._become(Role.INACTIVE if not self.is_ready else Role.LEADER if leads else Role.READER)
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """The last copied epoch and the later ones have no end yet, so a consumer that is ahead of the copy keeps its position."""
+        """The last copied epoch and the later ones have no end yet, so a consumer that is ahead of
+        the copy keeps its position.
+        """
         latest = self.log.latest_epoch
         if (
             latest is None

@@ -151,7 +151,10 @@ class ReplicaManager:
         )
 
     def _cut_off_followers(self) -> set[int]:
-        """Returns the brokers that cannot reach this one and have withdrawn. Writes need not wait `replica.lag.time.max.ms` for them."""
+        """Returns the brokers that cannot reach this one and have withdrawn.
+
+        Writes need not wait `replica.lag.time.max.ms` for them.
+        """
         own = self._view.brokers.get(self._settings.node_id)
         if own is None or own.is_withdrawn:
             return set()

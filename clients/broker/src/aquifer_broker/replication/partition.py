@@ -42,8 +42,10 @@ class PartitionContext:
         live_epoch: The broker epoch of a broker; None if it is not alive.
         submit_isr: Sends an ISR change and later calls back with a definite result.
         on_role_changed: The role or the leader epoch changed.
-        on_isr_changed: The ISR of a led partition changed, with the numbers of members added and removed.
-        is_withdrawing: Whether this broker is about to withdraw or may have, so that any in-sync follower may be elected.
+        on_isr_changed: The ISR of a led partition changed, with the numbers of members added and
+            removed.
+        is_withdrawing: Whether this broker is about to withdraw or may have, so that any in-sync
+            follower may be elected.
     """
 
     node_id: int
@@ -57,15 +59,19 @@ class PartitionContext:
 
 
 class Partition(ABC):
-    """A log with this broker's role: a `Replica`, a `CoordinatedPartition` or a `ReadOnlyPartition`.
+    """A log with this broker's role: a `Replica`, a `CoordinatedPartition` or a
+    `ReadOnlyPartition`.
 
-    It outlives leader epochs, so a caller that awaits must compare `leader_epoch` afterwards. It has no sockets, files,
-    tasks or timers: events come in through its methods and go out through the context.
+    It outlives leader epochs, so a caller that awaits must compare `leader_epoch` afterwards. It
+    has no sockets, files, tasks or timers: events come in through its methods and go out through
+    the context.
 
     Attributes:
         was_read: A consumer has asked for it since this was last cleared.
-        writes_batches: New batches carry `leader_epoch`. False in a read replica, and for a linked topic.
-        crossed_zones_s: The monotonic time at which it last served a consumer that would not go to the broker in its rack.
+        writes_batches: New batches carry `leader_epoch`. False in a read replica, and for a linked
+            topic.
+        crossed_zones_s: The monotonic time at which it last served a consumer that would not go to
+            the broker in its rack.
     """
 
     writes_batches = True
@@ -125,7 +131,9 @@ class Partition(ABC):
         return self._waiters
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Calls back when offsets, role, ISR, `low_watermark` or `is_epoch_established` may have changed; returns the undo."""
+        """Calls back when offsets, role, ISR, `low_watermark` or `is_epoch_established` may have
+        changed; returns the undo.
+        """
         return self._waiters.subscribe(callback)
 
     async def wait_until(self, condition: Callable[[], bool]) -> None:
@@ -147,7 +155,9 @@ class Partition(ABC):
         return self.log.end_offset_for_epoch(epoch)
 
     def divergence(self, fetch_offset: int, last_fetched_epoch: int) -> tuple[int, int] | None:
-        """The last common epoch and its end offset if the fetcher's log has diverged (KIP-595); (-1, -1) for an unknown epoch."""
+        """The last common epoch and its end offset if the fetcher's log has diverged (KIP-595);
+        (-1, -1) for an unknown epoch.
+        """
         if last_fetched_epoch < 0:
             return None
         epoch, end_offset = self.end_offset_for_epoch(last_fetched_epoch)

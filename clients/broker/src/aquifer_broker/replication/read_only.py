@@ -11,13 +11,17 @@ from aquifer_broker.replication.source_log import SourceLog
 
 
 class ReadOnlyPartition(CoordinatedPartition):
-    """Serves the source's tiered records. Its leader epoch is the read replica's own, while its batches and its lineage have the source's.
+    """Serves the source's tiered records.
+
+    Its leader epoch is the read replica's own, while its batches and its lineage have the source's.
 
     Attributes:
         source: What is known of the source's log. The partition serves only while that is known.
-        epoch_floor: It serves only in this leader epoch or a later one. Clients ignore a leader whose epoch is below one of a
-            batch, and check their position for truncation only when the epoch rises.
-        checked_epoch: The source's newest epoch, against which the floor makes clients check their position; None at first.
+        epoch_floor: It serves only in this leader epoch or a later one. Clients ignore a leader
+            whose epoch is below one of a batch, and check their position for truncation only when
+            the epoch rises.
+        checked_epoch: The source's newest epoch, against which the floor makes clients check their
+            position; None at first.
     """
 
     log: RemoteOnlyLog
@@ -52,7 +56,10 @@ class ReadOnlyPartition(CoordinatedPartition):
         log.follow(tiered.start_offset, end)
 
     def suspend(self) -> None:
-        """Stops until the next `follow`, because the source no longer knows the partition. Consumers get a retriable error."""
+        """Stops until the next `follow`, because the source no longer knows the partition.
+
+        Consumers get a retriable error.
+        """
         self.source.forget()
         self.stop()
 

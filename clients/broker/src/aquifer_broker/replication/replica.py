@@ -47,7 +47,8 @@ class Follower:
     Attributes:
         caught_up_s: The latest time at which it had the leader's whole log.
         log_end_offset: -1 until it has fetched without diverging.
-        is_synced: Its disk shows that it has caught up in this epoch, so its log would win a comparison with older ones.
+        is_synced: Its disk shows that it has caught up in this epoch, so its log would win a
+            comparison with older ones.
         joining_until_s: Until when the high watermark waits for it although it is outside the ISR.
     """
 
@@ -181,7 +182,9 @@ class Replica(Partition):
         self._unsubscribe()
 
     def refresh(self) -> None:
-        """Re-evaluates the high watermark and all waiters, as needed after a change of configuration or of live brokers."""
+        """Re-evaluates the high watermark and all waiters, as needed after a change of
+        configuration or of live brokers.
+        """
         # A high watermark that moves comes back here through the log's subscription.
         if not self._advance_high_watermark():
             if self._pending_acks:
@@ -240,7 +243,10 @@ class Replica(Partition):
         return await self.log.append(records, leader_epoch=leader_epoch, origin=origin, admit=admit)
 
     def acknowledge_early(self, last_offset: int) -> bool:
-        """Notes an append with acks=1 as acknowledged. Returns False if it must wait for `on_commit`, because a follower may take over."""
+        """Notes an append with acks=1 as acknowledged.
+
+        Returns False if it must wait for `on_commit`, because a follower may take over.
+        """
         if self._context.is_withdrawing():
             now_s = self._context.now_s()
             is_joined = any(
@@ -318,7 +324,9 @@ class Replica(Partition):
 
     @property
     def is_settled(self) -> bool:
-        """Whether all records are replicated and can be committed, so that nothing needs checking until its `waiters` report a change."""
+        """Whether all records are replicated and can be committed, so that nothing needs checking
+        until its `waiters` report a change.
+        """
         end_offset = self.log.log_end_offset
         return not self.is_leader or (
             self.log.high_watermark == end_offset
@@ -330,7 +338,9 @@ class Replica(Partition):
         )
 
     def check_followers(self, cut_off: Collection[int] = ()) -> None:
-        """Proposes an ISR without the followers that have lagged for too long, or briefly if they are `cut_off` or hold up a withdrawal. Called periodically."""
+        """Proposes an ISR without the followers that have lagged for too long, or briefly if they
+        are `cut_off` or hold up a withdrawal. Called periodically.
+        """
         if not self._followers:
             return
         now_s = self._context.now_s()

@@ -14,7 +14,9 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.protocol.client import Client, Referral
 
 REFERRAL_INTERVAL_S: Final = 60.0
-"""How long a consumer is served here after it has declined referrals. One that has followed returns after five minutes."""
+"""How long a consumer is served here after it has declined referrals. One that has followed returns
+after five minutes.
+"""
 _MAX_REFERRALS: Final = 3
 """Any consumer comes back now and then, as after an error or a rebalance."""
 

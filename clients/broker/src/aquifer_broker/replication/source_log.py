@@ -1,7 +1,9 @@
-"""What a read replica knows of a partition at its source, and what follows for a consumer's position.
+"""What a read replica knows of a partition at its source, and what follows for a consumer's
+position.
 
-An offset beyond the tiered end may exist at the source or not. Only a log end that was measured after the consumer came with
-that offset can tell, so the consumer waits until there is one. The age of a report, or an outage, therefore never resets it.
+An offset beyond the tiered end may exist at the source or not. Only a log end that was measured
+after the consumer came with that offset can tell, so the consumer waits until there is one. The age
+of a report, or an outage, therefore never resets it.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,7 +17,9 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 
 Positions = dict[object, Any]
-"""What one connection has asked of a read replica's partitions. It outlives their topics, as a consumer's position does."""
+"""What one connection has asked of a read replica's partitions. It outlives their topics, as a
+consumer's position does.
+"""
 
 _RECENT_S: Final = 300.0
 
@@ -95,18 +99,25 @@ class SourceLog:
             self._end = end
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """Answers as the source's leader would. The newest epoch has no end here, so a position in it is left to `is_lost`."""
+        """Answers as the source's leader would.
+
+        The newest epoch has no end here, so a position in it is left to `is_lost`.
+        """
         latest = self._lineage.latest
         if epoch >= (latest.epoch if latest else 0):
             return epoch, LONG_MAX
         return self._lineage.end_offset_for(epoch, LONG_MAX)
 
     def checked_epoch_end(self, positions: Positions, epoch: int) -> tuple[int, int] | None:
-        """Answers a consumer that checks its position for truncation. Returns None while it is unknown whether the source has its epoch."""
+        """Answers a consumer that checks its position for truncation.
+
+        Returns None while it is unknown whether the source has its epoch.
+        """
         key = (*self._key, "epoch")
         position = positions.get(self._key)
         if position and position.topic_id != self._where.topic_id:
-            # The epochs of a deleted topic mean nothing in this one. The next fetch shows whether it still has that position.
+            # The epochs of a deleted topic mean nothing in this one. The next fetch shows whether
+            # it still has that position.
             return epoch, LONG_MAX
         end = self._current_end
         known = max(self._tiered.leader_epoch, self.newest_epoch, end.leader_epoch if end else -1)
@@ -123,7 +134,9 @@ class SourceLog:
         return None
 
     def is_lost(self, positions: Positions, offset: int) -> bool:
-        """Whether the source has, or would have, told this consumer that its offset is out of range. It holds until `was_reset`."""
+        """Whether the source has, or would have, told this consumer that its offset is out of
+        range. It holds until `was_reset`.
+        """
         now_s, before = self._now_s(), positions.get(self._key)
         if before is not None and self._was_replaced(before, offset, now_s):
             return True
@@ -147,7 +160,10 @@ class SourceLog:
         return False
 
     def was_reset(self, positions: Positions) -> None:
-        """Forgets a lost position once its consumer is told. If the consumer comes with that offset again, it has chosen it anew."""
+        """Forgets a lost position once its consumer is told.
+
+        If the consumer comes with that offset again, it has chosen it anew.
+        """
         positions.pop(self._key, None)
 
     @property
@@ -164,9 +180,11 @@ class SourceLog:
         self.on_doubt()
 
     def _was_replaced(self, before: _Position, offset: int, now_s: float) -> bool:
-        """Whether an offset continues from records that are gone, with their topic or in an unclean election.
+        """Whether an offset continues from records that are gone, with their topic or in an unclean
+        election.
 
-        At the source the consumer would have found the log shorter. By the time that a read replica knows, it may have grown again.
+        At the source the consumer would have found the log shorter. By the time that a read replica
+        knows, it may have grown again.
         """
         reached = before.tiered.end_offset if now_s - before.fetched_s < _RECENT_S else 0
         if not before.offset <= offset <= max(before.offset, reached):

@@ -151,7 +151,10 @@ class Authenticator:
         return response
 
     def _lifetime_ms(self, client: Client, exchange: Authentication) -> int | None:
-        """The session's lifetime, or None if it is unlimited. As in Kafka, it is 0 if the token is valid only because of the allowed clock skew."""
+        """The session's lifetime, or None if it is unlimited.
+
+        As in Kafka, it is 0 if the token is valid only because of the allowed clock skew.
+        """
         listener = self._config.listeners[client.listener]
         max_ms = listener.reauth_ms_by_mechanism.get(exchange.mechanism, listener.max_reauth_ms)
         left_ms = min(max_ms or math.inf, (exchange.expires_s - time.time()) * 1000)

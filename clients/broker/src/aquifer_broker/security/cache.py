@@ -26,7 +26,9 @@ _SYNCED_TOGETHER: Final = 10_000
 
 
 class AccessCache:
-    """The broker's ACLs and SCRAM credentials. It grants nothing until it is loaded, or while the stored state is suspended.
+    """The broker's ACLs and SCRAM credentials.
+
+    It grants nothing until it is loaded, or while the stored state is suspended.
 
     The newest version is recorded in the log directories, so that a rollback of the database is
     detected across restarts. A stateless broker has none, and detects one only while it runs.

@@ -1,8 +1,10 @@
-"""Lets two brokers find out whose users differ, without showing a password or anything from which one can be guessed offline.
+"""Lets two brokers find out whose users differ, without showing a password or anything from which
+one can be guessed offline.
 
-Each side maps a user's password to a point of Curve25519, and multiplies that by a secret number of its own that it uses once.
-Each then multiplies the other's points too. The results are equal exactly if the passwords are. Whoever reads the messages learns
-only the names, and a broker can test only the guesses that it sends in a request.
+Each side maps a user's password to a point of Curve25519, and multiplies that by a secret number of
+its own that it uses once. Each then multiplies the other's points too. The results are equal
+exactly if the passwords are. Whoever reads the messages learns only the names, and a broker can
+test only the guesses that it sends in a request.
 """
 
 import asyncio
@@ -83,7 +85,10 @@ def _new_multiplier() -> Callable[[str], str]:
 
 
 def _point(user: str, password: str) -> str:
-    """Maps a login to the curve by Elligator 2. A plain hash would land on the curve's twist half of the time, which shows."""
+    """Maps a login to the curve by Elligator 2.
+
+    A plain hash would land on the curve's twist half of the time, which shows.
+    """
     digest = hashlib.sha512(json.dumps(["aquifer users", user, password]).encode()).digest()
     field = int.from_bytes(digest) % _PRIME
     first = -_CURVE_A * pow(1 + 2 * field * field, -1, _PRIME) % _PRIME

@@ -156,7 +156,10 @@ class ShareManager:
         initial_offset: InitialOffset,
         timeout_s: float,
     ) -> dict[PartitionKey, asyncio.Task[None]]:
-        """Makes a session's partitions ready for fetches. Returns the loads that have finished; slower ones continue."""
+        """Makes a session's partitions ready for fetches.
+
+        Returns the loads that have finished; slower ones continue.
+        """
         loading = session.loading
         for key in keys:
             share = session.attached.get(key)

@@ -26,9 +26,12 @@ InitialOffset = Callable[[str, Partition], Awaitable[int]]
 
 
 class SharePartition:
-    """One share group's delivery state in one partition. A failure of the store makes it stale, and a new instance continues from the stored state.
+    """One share group's delivery state in one partition.
 
-    An outage during the first write is the exception. That write waits for the cluster manifest, so its repeats must keep their place.
+    A failure of the store makes it stale, and a new instance continues from the stored state.
+
+    An outage during the first write is the exception. That write waits for the cluster manifest, so
+    its repeats must keep their place.
 
     Attributes:
         waiters: Events of long polls, set when records may have become available.
@@ -79,7 +82,8 @@ class SharePartition:
                     self._leader_epoch,
                     self._token,
                 )
-                # In a coordinated partition, the previous leader may have delivered records that this tail has yet to get.
+                # In a coordinated partition, the previous leader may have delivered records that
+                # this tail has yet to get.
                 await log.catch_up()
                 start = state.start_offset
                 if start < 0:

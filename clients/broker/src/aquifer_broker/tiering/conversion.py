@@ -1,4 +1,6 @@
-"""A leader's part in converting a topic to a coordinated one: rolling the log, having it tiered and verified, and reporting its bounds."""
+"""A leader's part in converting a topic to a coordinated one: rolling the log, having it tiered and
+verified, and reporting its bounds.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -69,7 +71,9 @@ class _Task:
 
 
 class Conversions:
-    """Carries out the conversion phases that the cluster view names, while its context is open. A new leader needs none of its state.
+    """Carries out the conversion phases that the cluster view names, while its context is open.
+
+    A new leader needs none of its state.
 
     `announce` has the manager look for segments to copy.
     """
@@ -178,7 +182,10 @@ class Conversions:
         return is_same_phase and task.replica.leads_in(task.leader_epoch)
 
     async def _attempt(self, task: _Task) -> Progress | None:
-        """Advances one partition, and returns its progress if that has changed. Errors are logged, so that they hold up no other topic."""
+        """Advances one partition, and returns its progress if that has changed.
+
+        Errors are logged, so that they hold up no other topic.
+        """
         if not task.replica.log.config.is_converting:
             return None  # The log gets its config later than the view, and may still be compacted.
         if task.conversion.phase not in _WORKING:
@@ -277,7 +284,10 @@ class Conversions:
 
 
 def _idle_progress(task: _Task) -> Progress | None:
-    """In a phase without work, reports whether the leader has its whole log. Only then can a compacted topic's conversion be cancelled."""
+    """In a phase without work, reports whether the leader has its whole log.
+
+    Only then can a compacted topic's conversion be cancelled.
+    """
     if not task.replica.log.config.compact:
         return None
     progress = _progress(task, Wait.NOTHING, 0, 0)
@@ -298,5 +308,7 @@ def _progress(task: _Task, waits_for: Wait, tiered_offset: int, target_offset: i
 
 
 def _stamped(snapshot: bytes, now_ms: int | None) -> bytes:
-    """Stamps the producers with `now_ms` if given: the coordinator expires them by append time, which a record's timestamp may not be."""
+    """Stamps the producers with `now_ms` if given: the coordinator expires them by append time,
+    which a record's timestamp may not be.
+    """
     return with_timestamp(snapshot, now_ms) if snapshot and now_ms is not None else snapshot

@@ -49,7 +49,10 @@ class LedPartitions:
     async def pages(
         self, topic: str, cluster_version: int
     ) -> AsyncIterator[pb.ListLedOffsetsResponse]:
-        """Yields the offsets and findings of the led partitions of one topic, or of all. Other work runs between the pages."""
+        """Yields the offsets and findings of the led partitions of one topic, or of all.
+
+        Other work runs between the pages.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(_LOADING_S):
                 await self._view.wait_until(
@@ -121,7 +124,10 @@ class LedPartitions:
                 yield _hanging(transaction, "is lost, and read_committed consumers stop there")
 
     def _hidden_findings(self) -> Iterator[Finding]:
-        """Yields what holds up tiering in the trash. No consumer would notice, and the WAL files of that time would stay."""
+        """Yields what holds up tiering in the trash.
+
+        No consumer would notice, and the WAL files of that time would stay.
+        """
         for hosted in self._partitions.tended():
             if hosted.is_leader and not hosted.log.config.presence.is_audited:
                 yield from _unreadable(hosted.log)
@@ -151,7 +157,11 @@ def _unreadable(log: Log) -> Iterator[Finding]:
         accept = accept_command(where.topic, where.partition, topic_id)
         yield FindingCode.OFFSETS_UNREADABLE.found_in(
             where,
-            f"offset {offset} of {where.topic}-{where.partition}{' in the trash' if topic_id else ''} cannot be read: {reason}",
+            (
+                f"offset {offset} of "
+                f"{where.topic}-{where.partition}{' in the trash' if topic_id else ''} cannot be "
+                f"read: {reason}"
+            ),
             f"restore the object, or give up its records with {accept}",
         )
 
@@ -173,7 +183,10 @@ def _bounds(led: Partition) -> pb.LedBounds:
 
 
 def _offsets(led: Partition) -> pb.LedOffsets:
-    """Describes a led partition's offsets. Released placeholders count as tiered even while local, because their WAL files may be gone."""
+    """Describes a led partition's offsets.
+
+    Released placeholders count as tiered even while local, because their WAL files may be gone.
+    """
     log = led.log
     untiered = max(log.local_log_start_offset, log.diskless.released_offset)
     epochs = kind_of_log(log).audited_lineage(log) if untiered > log.log_start_offset else ()

@@ -29,7 +29,9 @@ _CATCH_UP_S: Final = 5.0
 _IDLE_S: Final = 60.0
 _LOADS: Final = 32
 _UNREAD_PER_PASS: Final = 8
-"""Logs that nobody reads follow at this rate, which leaves the CPU to the link when a promotion gives each a segment."""
+"""Logs that nobody reads follow at this rate, which leaves the CPU to the link when a promotion
+gives each a segment.
+"""
 
 _Key = tuple[KafkaUuid, int]
 
@@ -78,7 +80,10 @@ class _Followed:
 
 
 class LinkedLogs:
-    """Follows the segments of the linked partitions on this broker, as an async context manager. Without any, it sends nothing."""
+    """Follows the segments of the linked partitions on this broker, as an async context manager.
+
+    Without any, it sends nothing.
+    """
 
     def __init__(
         self, ranges: TieredRanges, partitions: HostedPartitions, bootstrap: RemoteBootstrap

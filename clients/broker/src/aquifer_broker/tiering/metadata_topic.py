@@ -40,7 +40,10 @@ def check_topic_unused(view: ClusterView) -> None:
 
 
 class MetadataTopicKeeper:
-    """Creates the metadata topic. The first broker may be alone when it does, so `loop` adds replicas as others join."""
+    """Creates the metadata topic.
+
+    The first broker may be alone when it does, so `loop` adds replicas as others join.
+    """
 
     def __init__(
         self,

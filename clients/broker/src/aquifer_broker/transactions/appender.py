@@ -41,12 +41,14 @@ class VerifyingAppender:
         self._coordinators = coordinators
         self._markers = markers
         self._log = log
-        # Replica, leader epoch and first offset of transactions that began under another leader and proved to be current.
+        # Replica, leader epoch and first offset of transactions that began under another leader and
+        # proved to be current.
         self._adopted: LRUCache[tuple[TopicIdPartition, int, int], bool] = LRUCache(_NEW_PRODUCERS)
         self._first_sequences: LRUCache[tuple[TopicIdPartition, ProducerIdentity], int] = LRUCache(
             _NEW_PRODUCERS
         )
-        # Coordinated partitions that this broker added. With implicit additions, every transaction has its own producer epoch.
+        # Coordinated partitions that this broker added. With implicit additions, every transaction
+        # has its own producer epoch.
         self._added: LRUCache[tuple[TopicIdPartition, ProducerIdentity], bool] = LRUCache(
             _NEW_PRODUCERS
         )
@@ -70,7 +72,9 @@ class VerifyingAppender:
         self._added[partition, producer] = True
 
     def forget_addition(self, partition: TopicIdPartition, producer: ProducerIdentity) -> None:
-        """Forgets an addition when the partition is not in the transaction after all: the last one ended without an epoch bump."""
+        """Forgets an addition when the partition is not in the transaction after all: the last one
+        ended without an epoch bump.
+        """
         self._added.pop((partition, producer), None)
 
     async def append(
@@ -99,7 +103,8 @@ class VerifyingAppender:
         producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
         add = produce_version >= IMPLICIT_ADD_FROM_VERSION
         if partition.log.producer(producer.producer_id) is None:
-            # An unknown producer may start at any sequence, so a later batch could overtake one whose verification is retried.
+            # An unknown producer may start at any sequence, so a later batch could overtake one
+            # whose verification is retried.
             lowest = self._first_sequences.get((tip, producer), batch.base_sequence)
             self._first_sequences[tip, producer] = 0 if add else min(lowest, batch.base_sequence)
 
@@ -121,7 +126,10 @@ class VerifyingAppender:
             return info
 
     def _is_verified(self, partition: Replica, producer: ProducerIdentity) -> bool:
-        """Whether the producer's transaction is open in the log. A marker can only get lost when the leader epoch changes."""
+        """Whether the producer's transaction is open in the log.
+
+        A marker can only get lost when the leader epoch changes.
+        """
         entry = partition.log.producer(producer.producer_id)
         if entry is None or entry.txn_first_offset is None or entry.epoch != producer.epoch:
             return False

@@ -84,10 +84,13 @@ class CoordinatedMarkers:
     async def end[K](
         self, request: MarkerRequest, logs: Mapping[K, ShardLog], marked: Iterable[ShardLog] = ()
     ) -> dict[K, MarkerResult]:
-        """Sends the markers to all shards at once, in one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may be later.
+        """Sends the markers to all shards at once, in one attempt.
 
-        Shards are mirrored independently. So that a rebuild finds the outcome for all logs or for none, each shard first mirrors
-        its part of the transaction, and then records the outcome for the others' logs too (rule J10).
+        NETWORK_EXCEPTION means that the marker may have been ordered, or may be later.
+
+        Shards are mirrored independently. So that a rebuild finds the outcome for all logs or for
+        none, each shard first mirrors its part of the transaction, and then records the outcome for
+        the others' logs too (rule J10).
 
         Args:
             marked: The transaction's logs that have their marker from an earlier attempt.

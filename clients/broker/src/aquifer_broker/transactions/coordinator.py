@@ -56,7 +56,9 @@ class _MissedMarkerError(TransactionError):
 
 
 class TransactionCoordinator:
-    """Coordinates the transactional ids that hash to this broker, as group ids do. Requests raise `TransactionError`.
+    """Coordinates the transactional ids that hash to this broker, as group ids do.
+
+    Requests raise `TransactionError`.
 
     The coordinator *acquires* an id that is not in its cache, which raises the id's version and
     coordinator epoch in the database and so fences the previous coordinator. A request applies a
@@ -66,13 +68,15 @@ class TransactionCoordinator:
     The state is in the metadata service, so any broker can take an id over without having a log of
     it. The cost is that no transaction begins or is decided while that service is down.
 
-    Every write is a compare-and-set, so a replaced coordinator can decide nothing. Completion is recorded in memory and stored with the
-    id's next write, or soon by the loop `completions`, because the cluster manifest waits for it. A successor may therefore repeat
-    markers, which is harmless: no transaction starts without a write.
+    Every write is a compare-and-set, so a replaced coordinator can decide nothing. Completion is
+    recorded in memory and stored with the id's next write, or soon by the loop `completions`,
+    because the cluster manifest waits for it. A successor may therefore repeat markers, which is
+    harmless: no transaction starts without a write.
 
-    A decision is *exposed* if the loss of the database could undo it. The producer then hears of it only once all markers are written,
-    or the bucket's cluster manifest has it. A commit with group offsets needs the manifest before its first marker, because a rebuild
-    would otherwise find its records without its offsets.
+    A decision is *exposed* if the loss of the database could undo it. The producer then hears of it
+    only once all markers are written, or the bucket's cluster manifest has it. A commit with group
+    offsets needs the manifest before its first marker, because a rebuild would otherwise find its
+    records without its offsets.
     """
 
     def __init__(
@@ -144,8 +148,8 @@ class TransactionCoordinator:
     ) -> Transaction:
         """Adds partitions, or group offsets, to the producer's transaction.
 
-        A topic whose conversion awaits the end of its transactions takes no new ones. A transaction that any conversion awaits
-        is never held up, so conversions cannot block each other.
+        A topic whose conversion awaits the end of its transactions takes no new ones. A transaction
+        that any conversion awaits is never held up, so conversions cannot block each other.
 
         A partition that has returned from the trash first gets the marker that it missed there.
         """
@@ -175,7 +179,9 @@ class TransactionCoordinator:
     async def verify(
         self, key: str, producer: ProducerIdentity, partitions: set[TopicIdPartition], *, add: bool
     ) -> dict[TopicIdPartition, ErrorCode]:
-        """Reports whether each partition is in the producer's ongoing transaction, after adding them if `add` is set."""
+        """Reports whether each partition is in the producer's ongoing transaction, after adding
+        them if `add` is set.
+        """
         self._require_coordinator(key)
         state = self._cache.get(key)
         if add:
@@ -199,7 +205,10 @@ class TransactionCoordinator:
     async def end(
         self, key: str, producer: ProducerIdentity, *, commit: bool, bump_epoch: bool
     ) -> ProducerIdentity:
-        """Stores the decision and returns the identity for the next transaction. Markers follow in the background, unless it is exposed."""
+        """Stores the decision and returns the identity for the next transaction.
+
+        Markers follow in the background, unless it is exposed.
+        """
         state = await self._apply(
             key,
             lambda current, spare_id: transitions.end(
@@ -220,7 +229,10 @@ class TransactionCoordinator:
         return self._latest(stored)
 
     async def describe_all(self) -> Sequence[Transaction]:
-        """The states of all ids that this broker coordinates, without their partitions. Concurrent callers share a scan."""
+        """The states of all ids that this broker coordinates, without their partitions.
+
+        Concurrent callers share a scan.
+        """
         with coordinator_errors():
             return await self._listings.answer(None)
 
@@ -430,7 +442,11 @@ class TransactionCoordinator:
         await gather_all(itertools.starmap(store, due.items()))
 
     async def _acquire_again(self, key: str) -> None:
-        """Takes an id back after a fenced write. The export of a cluster manifest fences a coordinator whose markers are late, as a successor would."""
+        """Takes an id back after a fenced write.
+
+        The export of a cluster manifest fences a coordinator whose markers are late, as a successor
+        would.
+        """
         if not self._placement.refusal(key):
             await self._acquire(key)
 

@@ -48,7 +48,10 @@ class CoordinatorClient:
     async def verify(
         self, key: str, producer: ProducerIdentity, partition: TopicIdPartition, *, add: bool
     ) -> ErrorCode:
-        """Checks that a partition is in the transaction, or adds it. Calls in one turn of the event loop share a request."""
+        """Checks that a partition is in the transaction, or adds it.
+
+        Calls in one turn of the event loop share a request.
+        """
         shared = self._gathering.setdefault((key, producer, add), _Verification())
         results, is_first = shared.results, not shared.results
         results[partition] = ErrorCode.coordinator_not_available
@@ -92,7 +95,9 @@ class CoordinatorClient:
             raise TransactionError(response.error_code)
 
     async def receive(self, sender: int, payload: memoryview) -> bytes:
-        """Handles VERIFY_TRANSACTION, which has topic ids: two brokers may know different topics by one name. Payloads are JSON."""
+        """Handles VERIFY_TRANSACTION, which has topic ids: two brokers may know different topics by
+        one name. Payloads are JSON.
+        """
         del sender
         key, producer, add, named = json.loads(bytes(payload))
         partitions = [

@@ -1,6 +1,8 @@
-"""A coordinator's record of the last transaction that it completed in each partition (`Transaction.last_ended`).
+"""A coordinator's record of the last transaction that it completed in each partition
+(`Transaction.last_ended`).
 
-In protocol version 1 consecutive transactions share a producer epoch, so only their positions in the log tell them apart.
+In protocol version 1 consecutive transactions share a producer epoch, so only their positions in
+the log tell them apart.
 """
 
 import struct
@@ -41,7 +43,9 @@ class Ended(NamedTuple):
 
 
 class Missed(NamedTuple):
-    """A marker that a partition did not get, because its topic was deleted. It may return from the trash with the transaction open.
+    """A marker that a partition did not get, because its topic was deleted.
+
+    It may return from the trash with the transaction open.
 
     Attributes:
         producer: The identity in the transaction's batches.
@@ -76,9 +80,12 @@ class LastEnded:
         ended: Mapping[TopicIdPartition, Ended | Missed],
         producer: ProducerIdentity = NO_PRODUCER,
     ) -> bytes:
-        """The record with newer entries. Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago.
+        """The record with newer entries.
 
-        It keeps the missed markers of `producer`, because nothing else tells that one's next transaction from the open one.
+        Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago.
+
+        It keeps the missed markers of `producer`, because nothing else tells that one's next
+        transaction from the open one.
         """
         marked = (partition for partition, last in ended.items() if isinstance(last, Ended))
         kept, limit = self._merged(ended, marked), max(MAX_PARTITIONS, len(ended))
@@ -90,7 +97,10 @@ class LastEnded:
         partitions: Iterable[TopicIdPartition],
         ended: Mapping[TopicIdPartition, Ended | Missed],
     ) -> bytes:
-        """The record after partitions have been sent their missed markers. It forgets nothing, as a transaction may be running."""
+        """The record after partitions have been sent their missed markers.
+
+        It forgets nothing, as a transaction may be running.
+        """
         return _encoded(self._merged(ended, partitions))
 
     def _merged(

@@ -1,4 +1,6 @@
-"""Tells whether a log's open transaction is the coordinator's current one, or an earlier one whose marker the log has lost."""
+"""Tells whether a log's open transaction is the coordinator's current one, or an earlier one whose
+marker the log has lost.
+"""
 
 from enum import Enum, auto
 
@@ -24,7 +26,8 @@ def open_position(log: Log, producer_id: int) -> Position | None:
         return None
     epoch = log.leader_epochs.epoch_for_offset(entry.txn_first_offset)
     if epoch is None:
-        # Retention deleted the batch. The oldest epoch left is an upper bound, which never makes a current transaction look old.
+        # Retention deleted the batch. The oldest epoch left is an upper bound, which never makes a
+        # current transaction look old.
         earliest = log.leader_epochs.earliest
         epoch = -1 if earliest is None else earliest.epoch
     return Position(epoch, entry.txn_first_offset)
@@ -66,9 +69,11 @@ def decided_by(decision: Decision, log: Log, last: Ended | None) -> Ended | None
 
 
 def missed_at(start_offset: int, missed: Missed, log: Log, last: Ended | None) -> Ended | None:
-    """The open transaction at an offset with its outcome if it is the one that has missed a marker, otherwise `last`.
+    """The open transaction at an offset with its outcome if it is the one that has missed a marker,
+    otherwise `last`.
 
-    The transaction must have been open before `missed` was read. A later one may follow a marker that has arrived since.
+    The transaction must have been open before `missed` was read. A later one may follow a marker
+    that has arrived since.
     """
     producer_id, epoch = missed.producer
     entry, start = log.producer(producer_id), open_position(log, producer_id)

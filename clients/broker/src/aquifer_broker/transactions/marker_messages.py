@@ -1,4 +1,6 @@
-"""The inter-broker request WRITE_MARKERS: WriteTxnMarkers with what a leader needs to notice a lost marker. Payloads are JSON."""
+"""The inter-broker request WRITE_MARKERS: WriteTxnMarkers with what a leader needs to notice a lost
+marker. Payloads are JSON.
+"""
 
 import json
 from collections.abc import Mapping

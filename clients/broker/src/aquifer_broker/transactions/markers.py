@@ -133,8 +133,9 @@ class MarkerWriter:
     ) -> dict[PartitionName, MarkerResult]:
         """Appends a marker to each partition and waits until it is replicated.
 
-        A partition in which an earlier transaction hangs gets none, and reports INVALID_PRODUCER_EPOCH. It needs none either,
-        because it has refused this transaction's batches. `marked` has the transaction's partitions that an earlier attempt has ended.
+        A partition in which an earlier transaction hangs gets none, and reports
+        INVALID_PRODUCER_EPOCH. It needs none either, because it has refused this transaction's
+        batches. `marked` has the transaction's partitions that an earlier attempt has ended.
         """
         if min(request.producer) < 0:
             return dict.fromkeys(request.partitions, MarkerResult(ErrorCode.invalid_request))

@@ -10,10 +10,12 @@ from aquifer_broker.transactions import transitions
 
 
 class Timeouts:
-    """Tracks the age of open transactions. A clock that is ahead must not abort transactions, nor keep those that it dated open for days.
+    """Tracks the age of open transactions.
 
-    So the age of a transaction is that by the expiry time, but at least the monotonic time for which
-    it has been seen here.
+    A clock that is ahead must not abort transactions, nor keep those that it dated open for days.
+
+    So the age of a transaction is that by the expiry time, but at least the monotonic time for
+    which it has been seen here.
     """
 
     def __init__(self, clock: Clock) -> None:

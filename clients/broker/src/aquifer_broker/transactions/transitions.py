@@ -153,7 +153,9 @@ def time_out(current: Transaction, spare_id: int) -> Transaction:
 
 
 def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended | Missed]) -> Transaction:
-    """Every partition of a prepared transaction has its marker, or is deleted; `ended` says where the transaction is in them."""
+    """Every partition of a prepared transaction has its marker, or is deleted; `ended` says where
+    the transaction is in them.
+    """
     previous = current.previous_producer
     return replace(
         current,
@@ -168,9 +170,11 @@ def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended | Miss
 
 
 def with_own_epoch(prepared: Transaction) -> Transaction:
-    """Gives a transaction that was just prepared a coordinator epoch of its own, so that a cluster manifest can take its decision at once.
+    """Gives a transaction that was just prepared a coordinator epoch of its own, so that a cluster
+    manifest can take its decision at once.
 
-    Half of the epochs are kept for takeovers. Beyond those, each manifest first waits a second for the markers.
+    Half of the epochs are kept for takeovers. Beyond those, each manifest first waits a second for
+    the markers.
     """
     if (epoch := prepared.coordinator_epoch + 1) > _LAST_OWN_EPOCH:
         return prepared
@@ -180,7 +184,9 @@ def with_own_epoch(prepared: Transaction) -> Transaction:
 def prepared_again(
     current: Transaction, missed: Missed, partitions: Collection[TopicIdPartition]
 ) -> Transaction:
-    """An earlier transaction as if it were prepared, to send the marker that partitions have missed. It is never stored."""
+    """An earlier transaction as if it were prepared, to send the marker that partitions have
+    missed. It is never stored.
+    """
     return replace(
         current,
         phase=Phase.PREPARE_COMMIT if missed.committed else Phase.PREPARE_ABORT,

@@ -36,7 +36,9 @@ _MAX_WAITING: Final = 100_000
 
 
 class CoordinatorClient:
-    """Calls a shard's coordinator, once per call, and looks the owner up again after a failure. An async context manager.
+    """Calls a shard's coordinator, once per call, and looks the owner up again after a failure.
+
+    An async context manager.
 
     It also does so while a call is overdue, and fails that call once the shard has another owner.
 
@@ -87,7 +89,10 @@ class CoordinatorClient:
     async def end_transaction(
         self, keys: Sequence[LogKey], end: EndRequest, other_logs: Sequence[tuple[LogKey, int]] = ()
     ) -> list[Result]:
-        """Has the coordinator write a transaction's markers to the given logs. `other_logs` has the mirrored end of each of its logs in other shards."""
+        """Has the coordinator write a transaction's markers to the given logs.
+
+        `other_logs` has the mirrored end of each of its logs in other shards.
+        """
         others = (pb.LogEnd(key=key, end_offset=offset) for key, offset in other_logs)
         request = pb.WriteMarkersRequest(
             shard=self._shard, keys=keys, other_logs=others, **end._asdict()
@@ -114,7 +119,10 @@ class CoordinatorClient:
         opens: bool,
         max_wait_s: float,
     ) -> list[Update]:
-        """Returns the updates that the session's followed logs lack. Also raises `ConcurrentUpdateError` if the session is unknown."""
+        """Returns the updates that the session's followed logs lack.
+
+        Also raises `ConcurrentUpdateError` if the session is unknown.
+        """
         request = pb.FollowLogsRequest(
             shard=self._shard,
             session=session,
@@ -123,7 +131,8 @@ class CoordinatorClient:
             forgotten=forgotten,
             max_wait_ms=int(max_wait_s * 1000),
         )
-        # A stream's caller is identified only at its start. A new owner knows no session, so opening one is checked again.
+        # A stream's caller is identified only at its start. A new owner knows no session, so
+        # opening one is checked again.
         is_poll = max_wait_s > 0 and not opens
         response = await self._call(
             lambda stub: (
@@ -185,7 +194,10 @@ class CoordinatorClient:
         return self._owner[1]
 
     async def _look_up(self, callers: Sequence[None]) -> Sequence[None]:
-        """Finds the shard's owner and connects. Callers share a lookup, so they do not wait for one failure after another."""
+        """Finds the shard's owner and connects.
+
+        Callers share a lookup, so they do not wait for one failure after another.
+        """
         if not self._is_current:
             await self._connect()
             self._is_current = True

@@ -13,7 +13,10 @@ from aquifer_client.journal.coordinator import CoordinatorClient
 
 
 class ShardClients(AbstractAsyncContextManager["ShardClients"]):
-    """Makes a client for each shard that is used, so that no shard's failure affects another. An async context manager."""
+    """Makes a client for each shard that is used, so that no shard's failure affects another.
+
+    An async context manager.
+    """
 
     def __init__(self, store: JournalStore, settings: GrpcClientSettings) -> None:
         """The clients send the cluster identity that is current now."""
@@ -31,7 +34,9 @@ class ShardClients(AbstractAsyncContextManager["ShardClients"]):
         return shard in self._clients and self._clients[shard].is_troubled
 
     async def ping(self, address: str, deadline_s: float) -> None:
-        """Raises `AquiferError` unless a coordinator answers on a new connection, since an old one may be broken by itself."""
+        """Raises `AquiferError` unless a coordinator answers on a new connection, since an old one
+        may be broken by itself.
+        """
         settings = self._settings.model_copy(update={"private_connection": True})
         async with self._context.run(connect, address, settings=settings) as channel:
             await is_ready(channel, deadline_s)

@@ -1,4 +1,7 @@
-"""Parses the assignments of classic consumers. Import this module on use: kio would slow down the start of every command."""
+"""Parses the assignments of classic consumers.
+
+Import this module on use: kio would slow down the start of every command.
+"""
 
 import struct
 

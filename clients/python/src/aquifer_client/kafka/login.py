@@ -1,4 +1,7 @@
-"""Logins that one machine hands to another. They name no file, so the receiver cannot be made to send one of its own."""
+"""Logins that one machine hands to another.
+
+They name no file, so the receiver cannot be made to send one of its own.
+"""
 
 import os
 from collections.abc import Mapping

@@ -105,7 +105,10 @@ class Connections[L: Login]:
         if_silent: str = "check the address, or increase --timeout",
         has_login_options: bool = True,
     ) -> None:
-        """The keyword arguments go into the remedies of errors. Without `has_login_options`, only a file sets the login."""
+        """The keyword arguments go into the remedies of errors.
+
+        Without `has_login_options`, only a file sets the login.
+        """
         self._has_login_options = has_login_options
         self._address_option = address_option
         self._if_silent = if_silent
@@ -161,7 +164,9 @@ class Connections[L: Login]:
         return address in self._open and bool(self._open[address].connected())
 
     async def _connection(self, address: Address, token: str | None) -> Any:
-        """Returns the connection to an address. aiokafka cannot re-authenticate, so a new token takes a new connection."""
+        """Returns the connection to an address. aiokafka cannot re-authenticate, so a new token
+        takes a new connection.
+        """
         async with self._opening.hold(address):
             if address in self._open and not (
                 self._is_open(address) and self._open[address].token == token
@@ -242,7 +247,9 @@ class _Connection(ProbedConnection):
 
 
 class _OAuthExchange(OAuthAuthenticator):  # type: ignore[misc]
-    """The OAUTHBEARER exchange. aiokafka takes a refusal for success; the broker sends its error once that is acknowledged (RFC 7628)."""
+    """The OAUTHBEARER exchange. aiokafka takes a refusal for success; the broker sends its error
+    once that is acknowledged (RFC 7628).
+    """
 
     async def step(self, payload: bytes | None) -> Any:
         return (b"\x01", True) if payload else await super().step(payload)
@@ -271,7 +278,9 @@ class _Request:
         return self
 
     def _decode(self, body: io.BytesIO) -> Any:
-        """Returns the response, or the error for one that cannot be read. aiokafka would take an exception for a closed connection."""
+        """Returns the response, or the error for one that cannot be read. aiokafka would take an
+        exception for a closed connection.
+        """
         schema, position = load_response_from_request(self._schema), body.tell()
         try:
             # Unlike `read`, `getvalue` does not copy the response.

@@ -113,7 +113,8 @@ def _ask(login: OAuthLogin, timeout_s: float) -> dict[str, Any]:
             else ", or set sasl.oauthbearer.header.urlencode=true"
         )
         raise UnauthenticatedError(
-            f"{_provider(login)}: it refused the client ({shortened(text)}); check the client id, secret and scope{hint}"
+            f"{_provider(login)}: it refused the client ({shortened(text)}); check the client id, "
+            f"secret and scope{hint}"
         )
     raise invalid(ENDPOINT, f"answers with HTTP {status}; set it to the provider's token endpoint")
 

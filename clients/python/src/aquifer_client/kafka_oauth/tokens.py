@@ -23,7 +23,9 @@ _Request = Future[Token | AquiferError]
 
 
 class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
-    """Gets a token on demand, with one request for all callers. While the provider is unavailable, the last one serves until it expires.
+    """Gets a token on demand, with one request for all callers.
+
+    While the provider is unavailable, the last one serves until it expires.
 
     The methods that return a token raise the errors of `fetch_token`.
     """
@@ -62,7 +64,10 @@ class TokenSource(AbstractTokenProvider):  # type: ignore[misc]
         self._token = None
 
     def _renew(self, timeout_s: float) -> tuple[_Request, float]:
-        """Returns the request to wait for, and for how long. It starts a new request if the token is due for renewal."""
+        """Returns the request to wait for, and for how long.
+
+        It starts a new request if the token is due for renewal.
+        """
         with self._lock:
             token, now = self._token, time.time()
             left_s = token.expires_at - now if token else 0.0

@@ -99,7 +99,10 @@ def _identity_in_jks(data: bytes, password: str, key_password: str, seal: str) -
 
 
 def _refolded(text: str) -> bytes:
-    """Restores the line breaks of PEM text. Java joins a property's continued lines, and its own parser needs no line breaks."""
+    """Restores the line breaks of PEM text.
+
+    Java joins a property's continued lines, and its own parser needs no line breaks.
+    """
     blocks = []
     for label, body in _BLOCK.findall(text):
         # Only the headers of a traditional encrypted key have a colon, and they need their lines.

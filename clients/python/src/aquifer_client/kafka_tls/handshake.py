@@ -19,7 +19,9 @@ _WEAKEST_1_3: Final = "TLS_AES_128_GCM_SHA256"
 _SUITES_1_3: Final = {_WEAKEST_1_3, "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"}
 _OBSOLETE_SUITE: Final = re.compile("_3DES_|_RC4_|_ECDH_|_SCSV$")
 _UNUSABLE_SUITE: Final = "PSK-AES256-GCM-SHA384"
-"""A suite that needs a pre-shared key. librdkafka has no minimum version, but offering only this TLS 1.2 suite forces TLS 1.3."""
+"""A suite that needs a pre-shared key. librdkafka has no minimum version, but offering only this
+TLS 1.2 suite forces TLS 1.3.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

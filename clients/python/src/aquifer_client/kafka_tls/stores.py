@@ -78,9 +78,11 @@ class Trust:
         return _given({"ssl.ca.location": self.location, "ssl.ca.pem": self.pem})
 
     def _anchors(self) -> bytes:
-        """The CAs whose issuers are not trusted, marked as trusted for servers like `openssl x509 -addtrust` does.
+        """The CAs whose issuers are not trusted, marked as trusted for servers like
+        `openssl x509 -addtrust` does.
 
-        librdkafka cannot allow partial chains, so only this mark lets a chain end at such a CA. It reads the mark only from a file.
+        librdkafka cannot allow partial chains, so only this mark lets a chain end at such a CA. It
+        reads the mark only from a file.
         """
         if not (self.pem or os.path.isfile(self.location)):
             return b""
@@ -162,7 +164,10 @@ class Identity:
         except OSError as error:
             raise invalid(
                 KEYSTORE if self.chain_file else f"{KEYSTORE} or {KEY}",
-                f"cannot be loaded ({error}); check ssl.key.password, and that the key belongs to the first certificate",
+                (
+                    f"cannot be loaded ({error}); check ssl.key.password, and that the key "
+                    "belongs to the first certificate"
+                ),
             ) from error
 
     def librdkafka(self) -> dict[str, str]:

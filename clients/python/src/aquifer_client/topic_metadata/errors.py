@@ -4,7 +4,10 @@ from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 
 
 def not_ready(cause: str, *, transient: bool = True) -> RemoteStorageUnavailableError:
-    """Returns the error for an unusable topic. A transient cause is retried until the call's deadline; any other needs an operator."""
+    """Returns the error for an unusable topic.
+
+    A transient cause is retried until the call's deadline; any other needs an operator.
+    """
     return RemoteStorageUnavailableError(
         f"the metadata topic is not ready: {cause}",
         reason=ErrorReason.NOT_READY,

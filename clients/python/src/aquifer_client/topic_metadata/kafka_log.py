@@ -1,7 +1,8 @@
 """Reads and appends the metadata topic over aiokafka connections.
 
-aiokafka's consumer would queue the end offset request of every lookup behind its long poll, so requests are sent directly.
-Leaders come from the metadata service, because a broker that is cut off from it still names itself.
+aiokafka's consumer would queue the end offset request of every lookup behind its long poll, so
+requests are sent directly. Leaders come from the metadata service, because a broker that is cut off
+from it still names itself.
 """
 
 import asyncio
@@ -43,7 +44,9 @@ type _Route = tuple[_Address, bool]
 
 
 class KafkaLog:
-    """A Kafka client of the metadata topic. It sends each request once, and raises `RemoteStorageUnavailableError` for any failure.
+    """A Kafka client of the metadata topic.
+
+    It sends each request once, and raises `RemoteStorageUnavailableError` for any failure.
 
     Attributes:
         topic: as of the last `refresh`.
@@ -156,7 +159,8 @@ class KafkaLog:
                     raise
             except (KafkaError, OSError) as error:
                 raise not_ready(
-                    f"broker {address[0]}:{address[1]}: {error!r}; if it is running, check remote.log.metadata.common.client.*"
+                    f"broker {address[0]}:{address[1]}: {error!r}; if it is running, check "
+                    "remote.log.metadata.common.client.*"
                 ) from error
 
     async def _connect(self, route: _Route) -> Any:

@@ -282,7 +282,11 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         return self._opened
 
     async def _read[T](self, tip: TopicIdPartition, query: Callable[[PartitionView], T]) -> T:
-        """Runs a query on the cache. If that shows the partition as being deleted, first asks the metadata service, which may have cancelled the deletion."""
+        """Runs a query on the cache.
+
+        If that shows the partition as being deleted, first asks the metadata service, which may
+        have cancelled the deletion.
+        """
 
         def unless_being_deleted(view: PartitionView) -> T:
             if view.delete_state is not None:

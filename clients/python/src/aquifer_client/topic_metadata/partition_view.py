@@ -61,7 +61,10 @@ class PartitionView:
         self._sql = database.execute
         self._source = source
         self._tip = tip
-        query = "SELECT id, version, leader_epoch, earliest, delete_state, delete_version FROM user_partition WHERE name = ?"
+        query = (
+            "SELECT id, version, leader_epoch, earliest, delete_state, delete_version FROM "
+            "user_partition WHERE name = ?"
+        )
         row = self._sql(query, (str(tip),)).fetchone() or (None, 0, None, None, None, 0)
         row_id, version, leader_epoch, earliest, state, delete_version = row
         self._id: int | None = row_id
@@ -105,7 +108,10 @@ class PartitionView:
         """The first finished segment of a lineage that reaches a time."""
         entries = lineage_entries(lineage)
         for (change,) in self._sql(
-            f"{_SEGMENTS} AND finished AND max_timestamp_ms >= ? AND end_offset >= ? ORDER BY start_offset, end_offset DESC, s.subject",
+            (
+                f"{_SEGMENTS} AND finished AND max_timestamp_ms >= ? AND end_offset >= ? ORDER BY "
+                "start_offset, end_offset DESC, s.subject"
+            ),
             (self._id, timestamp_ms, min_end_offset),
         ):
             segment = decode_segment(_verified(change))
@@ -132,11 +138,17 @@ class PartitionView:
         return dict(self._sql("SELECT epoch, end_offset FROM highest WHERE part = ?", (self._id,)))
 
     def recorded_log_start(self) -> RecordedLogStart | None:
-        """The log start offset. The `history` of its event is the writer's leader epoch, or empty if that is unknown."""
+        """The log start offset.
+
+        The `history` of its event is the writer's leader epoch, or empty if that is unknown.
+        """
         if self.earliest_log_offset is None:
             return None
         row = self._sql(
-            "SELECT history FROM event INDEXED BY event_by_version WHERE part = ? AND subject = ? ORDER BY version DESC LIMIT 1",
+            (
+                "SELECT history FROM event INDEXED BY event_by_version WHERE part = ? AND subject "
+                "= ? ORDER BY version DESC LIMIT 1"
+            ),
             (self._id, b"start"),
         ).fetchone()
         stored = _verified(row[0]) if row else b""
@@ -146,7 +158,10 @@ class PartitionView:
     def summary(self) -> PartitionSummary:
         """Returns the partition's segment counts and bounds."""
         count, unfinished, oldest_ms, end = self._sql(
-            "SELECT count(*), ifnull(sum(NOT finished), 0), ifnull(min(age_ms), -1), ifnull(max(end_offset), -1) FROM segment WHERE part = ?",
+            (
+                "SELECT count(*), ifnull(sum(NOT finished), 0), ifnull(min(age_ms), -1), "
+                "ifnull(max(end_offset), -1) FROM segment WHERE part = ?"
+            ),
             (self._id,),
         ).fetchone()
         return PartitionSummary(
@@ -191,7 +206,10 @@ class PartitionView:
         return change.delete_state is not None
 
     def _subject(self, segment_id: RemoteLogSegmentId) -> bytes:
-        """Returns a segment's key in the cache. It includes the source, so that no result depends on which other sources were read."""
+        """Returns a segment's key in the cache.
+
+        It includes the source, so that no result depends on which other sources were read.
+        """
         return self._source.to_bytes(2) + segment_id.id.raw
 
     def _latest(self, subject: bytes) -> RemoteLogSegmentMetadata | None:
@@ -216,8 +234,8 @@ class PartitionView:
     def _chain(self, epoch: int, offset: int) -> Iterator[tuple[int, int, bytes, bool]]:
         reached = offset - 1
         for start, end, subject, has_txn in self._sql(
-            "SELECT start_offset, end_offset, subject, has_txn FROM span WHERE part = ? AND epoch = ? AND start_offset >= ?"
-            " AND visible ORDER BY start_offset",
+            "SELECT start_offset, end_offset, subject, has_txn FROM span WHERE part = ? AND epoch "
+            "= ? AND start_offset >= ? AND visible ORDER BY start_offset",
             (self._id, epoch, self._span_at(epoch, offset)[0]),
         ):
             if not start <= reached + 1 <= end:
@@ -227,7 +245,10 @@ class PartitionView:
 
     def _has_transactions(self, epoch: int, offset: int) -> bool:
         rows = self._sql(
-            "SELECT 1 FROM span INDEXED BY span_with_txn WHERE has_txn AND visible AND part = ? AND (epoch, start_offset) >= (?, ?) LIMIT 1",
+            (
+                "SELECT 1 FROM span INDEXED BY span_with_txn WHERE has_txn AND visible AND part = "
+                "? AND (epoch, start_offset) >= (?, ?) LIMIT 1"
+            ),
             (self._id, epoch, self._span_at(epoch, offset)[0]),
         )
         return rows.fetchone() is not None

@@ -133,8 +133,8 @@ class _Writer(PartitionView):
 
     def save(self) -> None:
         self._sql(
-            "UPDATE user_partition SET version = ?, leader_epoch = ifnull(?, leader_epoch), earliest = ?, delete_state = ?,"
-            " delete_version = ? WHERE id = ?",
+            "UPDATE user_partition SET version = ?, leader_epoch = ifnull(?, leader_epoch), "
+            "earliest = ?, delete_state = ?, delete_version = ? WHERE id = ?",
             (
                 self.version,
                 self._writer_epoch,
@@ -197,7 +197,10 @@ class _Writer(PartitionView):
 
     def _raise_highest(self, epoch: int, offset: int) -> None:
         self._sql(
-            "INSERT INTO highest VALUES (?, ?, ?) ON CONFLICT (part, epoch) DO UPDATE SET end_offset = max(end_offset, excluded.end_offset)",
+            (
+                "INSERT INTO highest VALUES (?, ?, ?) ON CONFLICT (part, epoch) DO UPDATE SET "
+                "end_offset = max(end_offset, excluded.end_offset)"
+            ),
             (self._id, epoch, offset),
         )
 

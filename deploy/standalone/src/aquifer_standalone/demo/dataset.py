@@ -81,6 +81,7 @@ def _lines_of(file: Path) -> Iterator[Line]:
     for number, value in enumerate(data.splitlines(), start=1):
         if len(value) > _MAX_LINE_BYTES:
             raise ValueError(
-                f"{file}:{number}: the line has {len(value):,} bytes; split it into lines of at most {_MAX_LINE_BYTES:,}"
+                f"{file}:{number}: the line has {len(value):,} bytes; split it into lines of at "
+                f"most {_MAX_LINE_BYTES:,}"
             )
         yield Line(b"%b:%d" % (name, number), value)

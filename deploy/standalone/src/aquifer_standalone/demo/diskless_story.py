@@ -1,4 +1,6 @@
-"""`aquifer-standalone demo-diskless`: the same records as a tiered, a leader-based and a coordinated topic, in three zones."""
+"""`aquifer-standalone demo-diskless`: the same records as a tiered, a leader-based and a
+coordinated topic, in three zones.
+"""
 
 import asyncio
 import time
@@ -64,7 +66,8 @@ async def run_diskless_demo(
                 "[bold]Aquifer: tiered, leader-based and coordinated topics in three zones"
             )
             console.print(
-                f"replication factor 3, acks=all, clients in zone 1, {STORE_DELAY_S * 1000:.0f} ms added to store requests"
+                f"replication factor 3, acks=all, clients in zone 1, {STORE_DELAY_S * 1000:.0f} "
+                "ms added to store requests"
             )
             ok = await _story(stack, lines, min_bytes)
     console.rule("[bold green]all digests match and the WAL is empty" if ok else "[bold red]FAILED")
@@ -141,7 +144,9 @@ async def _reads_back(bootstrap: str, topic: str, produced: Outcome, when: str) 
 
 
 async def _drains(stack: ZonedStack, bootstrap: str, topic: str, produced: Outcome) -> bool:
-    """Rolls a diskless topic's segments now instead of after ten minutes, waits until its WAL files are gone, and reads it."""
+    """Rolls a diskless topic's segments now instead of after ten minutes, waits until its WAL files
+    are gone, and reads it.
+    """
     wal_keys = partial(stack.wal_keys, coordinated=topic == _COORDINATED)
     files, started_s = len(await asyncio.to_thread(wal_keys)), time.monotonic()
     config = {"segment.ms": "1000", "local.retention.bytes": "1"}

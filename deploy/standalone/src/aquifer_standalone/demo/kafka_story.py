@@ -1,4 +1,6 @@
-"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin, it and a read replica serve it, and a link moves it."""
+"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin, it
+and a read replica serve it, and a link moves it.
+"""
 
 import asyncio
 import shlex

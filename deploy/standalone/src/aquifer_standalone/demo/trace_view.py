@@ -63,4 +63,7 @@ def _label(span: Span) -> str:
     statement = " ".join(statement.split())[:_MAX_STATEMENT]
     details = " ".join(part for part in (shown, statement) if part)
     mark = "" if span.ok else " [red]failed[/]"
-    return f"[cyan]{escape(span.service)}[/] {escape(span.name)}{mark} [dim]{span.duration_ms:.1f} ms {escape(details)}[/]"
+    return (
+        f"[cyan]{escape(span.service)}[/] {escape(span.name)}{mark} [dim]{span.duration_ms:.1f} "
+        f"ms {escape(details)}[/]"
+    )

@@ -32,7 +32,10 @@ def is_secure(data_dir: Path) -> bool:
 
 
 class Credentials:
-    """The credentials in a data folder. Missing files are created and existing ones kept, so that edits survive a restart."""
+    """The credentials in a data folder.
+
+    Missing files are created and existing ones kept, so that edits survive a restart.
+    """
 
     def __init__(self, data_dir: Path) -> None:
         self.folder = data_dir.resolve() / _FOLDER
@@ -56,7 +59,9 @@ class Credentials:
 
     @property
     def replica_identities_file(self) -> Path:
-        """The identities file of a read replica's own metadata service, in which the replica's brokers have the broker role."""
+        """The identities file of a read replica's own metadata service, in which the replica's
+        brokers have the broker role.
+        """
         people = [*self._lines_of(Role.OPERATOR), *self._lines_of(Role.VIEWER)]
         lines = [f"replica {Role.BROKER} cert:replica", *people]
         return self._file("replica.identities", lambda: "\n".join(lines))

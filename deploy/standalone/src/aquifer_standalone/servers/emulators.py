@@ -94,7 +94,10 @@ class Emulator(ABC):
 
 
 class Azurite(Emulator):
-    """Microsoft's emulator of Blob Storage. It saves its index every five seconds, so a crash loses the latest writes."""
+    """Microsoft's emulator of Blob Storage.
+
+    It saves its index every five seconds, so a crash loses the latest writes.
+    """
 
     PROGRAM = "azurite-blob"
     _INSTALL = "npm install --global azurite@3.38.0"

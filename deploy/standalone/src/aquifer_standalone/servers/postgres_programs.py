@@ -1,4 +1,7 @@
-"""Chooses the PostgreSQL installation that runs a data folder. A folder opens only with the major version that created it."""
+"""Chooses the PostgreSQL installation that runs a data folder.
+
+A folder opens only with the major version that created it.
+"""
 
 import importlib.metadata
 import os
@@ -85,7 +88,10 @@ def record_programs(root: Path, programs: Path) -> None:
 
 
 def _on_path() -> Iterator[Path]:
-    """Folders with a server and its `initdb`. Client packages have no server, and links lead to the rest of an installation."""
+    """Folders with a server and its `initdb`.
+
+    Client packages have no server, and links lead to the rest of an installation.
+    """
     for directory in os.get_exec_path():
         if server := shutil.which("postgres", path=directory):
             for folder in (Path(server).resolve().parent, Path(server).absolute().parent):

@@ -66,10 +66,11 @@ _LONGEST_SOCKET_PATH = 100
 class EmbeddedS3:
     """One S3 server with its data under `root`/s3 and the bucket `bucket` in it.
 
-    `ports` are `PORT_COUNT` free ports of which the first serves S3. Give the same ports on a restart where
-    possible: the server finds its old data under others too, but elects itself again.
+    `ports` are `PORT_COUNT` free ports of which the first serves S3. Give the same ports on a
+    restart where possible: the server finds its old data under others too, but elects itself again.
 
-    A write is on disk before it is acknowledged, unless `fsync` is off. Every port that serves or deletes objects needs a secret.
+    A write is on disk before it is acknowledged, unless `fsync` is off. Every port that serves or
+    deletes objects needs a secret.
     """
 
     def __init__(

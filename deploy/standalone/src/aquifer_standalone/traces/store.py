@@ -82,7 +82,9 @@ class KeptTrace:
 
 
 class TraceStore:
-    """Keeps recent traces. When full, it drops the oldest trace of the activity that uses most memory, so produces do not displace copies."""
+    """Keeps recent traces. When full, it drops the oldest trace of the activity that uses most
+    memory, so produces do not displace copies.
+    """
 
     def __init__(self, max_bytes: int = COLLECTOR_MEMORY.most) -> None:
         self._max_bytes = max_bytes

@@ -20,9 +20,12 @@ def zone_client(number: int) -> dict[str, str]:
 
 
 class ZonedStack(Stack):
-    """A stack of `settings.brokers` zones, which added brokers join in turn. The manager and the coordinators are in the first.
+    """A stack of `settings.brokers` zones, which added brokers join in turn.
 
-    A list of links has one entry per storage replica, coordinator or broker, or none if that traffic is not metered.
+    The manager and the coordinators are in the first.
+
+    A list of links has one entry per storage replica, coordinator or broker, or none if that
+    traffic is not metered.
     """
 
     def __init__(
@@ -59,8 +62,9 @@ class ZonedStack(Stack):
     def traffic(self) -> Counter[str]:
         """Totals so far.
 
-        In bytes: between `brokers`, of `clients` with brokers outside the first zone, and of all brokers with the `coordinator`.
-        In store requests: those for WAL files by method, and PUTs of the journal's `mirror`.
+        In bytes: between `brokers`, of `clients` with brokers outside the first zone, and of all
+        brokers with the `coordinator`. In store requests: those for WAL files by method, and PUTs
+        of the journal's `mirror`.
         """
         zones = self.settings.brokers
         totals = Counter(

@@ -47,4 +47,6 @@ UNREAD_RESPONSE_BYTES: Final = Bound(
     "bytes",
     "Read responses sooner, or raise aquifer.response.max.bytes.",
 )
-"""The limit applies to one user on one host, does not count records, and is a quarter of `aquifer.response.max.bytes`."""
+"""The limit applies to one user on one host, does not count records, and is a quarter of
+`aquifer.response.max.bytes`.
+"""

@@ -17,9 +17,11 @@ class DeletionStep:
     Attributes:
         reason: It is recorded in each segment's history.
         broker_id: None if each segment keeps its own.
-        kafka_leader_epoch: The leader epoch in which Apache Kafka disabled the partition's tiering; None if the step is not fenced.
-        leader_epoch: The epoch of the leader whose retention deletes the segments, which fences older ones. A start is then
-            recorded again for segments that have taken it, as another attempt.
+        kafka_leader_epoch: The leader epoch in which Apache Kafka disabled the partition's tiering;
+            None if the step is not fenced.
+        leader_epoch: The epoch of the leader whose retention deletes the segments, which fences
+            older ones. A start is then recorded again for segments that have taken it, as another
+            attempt.
     """
 
     state: RemoteLogSegmentState
@@ -63,7 +65,7 @@ class BulkDeletion(Protocol):
             False if nothing was changed, so that the caller must update the segments one by one.
 
         Raises:
-            StaleLeaderEpochError: A later leader than that of `kafka_leader_epoch` has reported the partition as tiered,
-                or a higher epoch than `leader_epoch` has been seen.
+            StaleLeaderEpochError: A later leader than that of `kafka_leader_epoch` has reported the
+                partition as tiered, or a higher epoch than `leader_epoch` has been seen.
         """
         ...

@@ -41,7 +41,9 @@ class RecordedLogStart:
 
 @runtime_checkable
 class LogStarts(Protocol):
-    """Reports which leader epoch recorded a log start offset, and withdraws one that belongs to an abandoned lineage."""
+    """Reports which leader epoch recorded a log start offset, and withdraws one that belongs to an
+    abandoned lineage.
+    """
 
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition

@@ -12,8 +12,10 @@ class PartitionErasure(Protocol):
     async def delete_remains(
         self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
-        """Erases every segment that the store still has of a partition, whole or not, if its topic is deleted for good. Idempotent.
+        """Erases every segment that the store still has of a partition, whole or not, if its topic
+        is deleted for good. Idempotent.
 
-        With `superseded`, it erases a live partition's data that has no manifest and whose offsets are in other segments.
+        With `superseded`, it erases a live partition's data that has no manifest and whose offsets
+        are in other segments.
         """
         ...

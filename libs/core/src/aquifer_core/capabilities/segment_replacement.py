@@ -33,7 +33,9 @@ class Replacement:
 
 @runtime_checkable
 class SegmentReplacement(Protocol):
-    """Replaces segments in three steps: begin, upload the output, commit. An uncommitted output is rolled back like a failed copy.
+    """Replaces segments in three steps: begin, upload the output, commit.
+
+    An uncommitted output is rolled back like a failed copy.
 
     Beginning and committing are idempotent, and change nothing if they raise one of these:
 

@@ -76,7 +76,8 @@ def trimmed_run(
     """The contiguous prefix of a chain, within the size limit.
 
     Args:
-        chain: first and last offset in the epoch, and the segment; by first offset, from the one that holds `offset` on.
+        chain: first and last offset in the epoch, and the segment; by first offset, from the one
+            that holds `offset` on.
         offset: the first offset to read.
         max_bytes: see `SegmentRuns.segment_run`.
     """

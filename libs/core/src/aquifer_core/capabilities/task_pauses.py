@@ -78,7 +78,8 @@ def check_new_pauses(targets: Collection[PauseTarget], paused_by: str, reason: s
     """Validates pauses before they are stored.
 
     Raises:
-        InvalidRequestError: a topic has no name, a name or text is too long or holds a NUL, or the pauses are too large together.
+        InvalidRequestError: a topic has no name, a name or text is too long or holds a NUL, or the
+            pauses are too large together.
     """
     if "" in targets:
         raise InvalidRequestError("a pause requires a topic name")

@@ -192,7 +192,10 @@ class AccessStore(QuotaStore, Protocol):
     """The brokers' operations of AccessControlService, whose contract lists the errors."""
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
-        """Returns the state, or None if the cached one is current. A `seen_version` above the database's suspends the state."""
+        """Returns the state, or None if the cached one is current.
+
+        A `seen_version` above the database's suspends the state.
+        """
 
     async def alter(self, change: AccessChange) -> None:
         """Applies a change. Idempotent."""

@@ -68,7 +68,10 @@ class AclIndex:
         *,
         by_name: bool = False,
     ) -> bool:
-        """Whether a principal may perform an operation from a host. With `by_name`, only an ACL with that exact name can allow it."""
+        """Whether a principal may perform an operation from a host.
+
+        With `by_name`, only an ACL with that exact name can allow it.
+        """
         decide = self._cached if len(name) <= _MAX_CACHED_NAME else self._allows
         return decide(principal, host, operation, resource, name, by_name=by_name)
 

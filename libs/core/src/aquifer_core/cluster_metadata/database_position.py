@@ -1,4 +1,7 @@
-"""A point in the history of the metadata database. A process that keeps one can prove that the database has lost commits."""
+"""A point in the history of the metadata database.
+
+A process that keeps one can prove that the database has lost commits.
+"""
 
 import hashlib
 import re
@@ -6,10 +9,14 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 POSITION_HEADER: Final = "aquifer-database-position"
-"""Carries the newest position that the caller has seen in a request, and one that covers the response in its trailers."""
+"""Carries the newest position that the caller has seen in a request, and one that covers the
+response in its trailers.
+"""
 
 RECOVERY_HEADER: Final = "aquifer-recovery"
-"""Marks the requests of `aquifer status` and the rebuild, which are served even from a database that has lost commits."""
+"""Marks the requests of `aquifer status` and the rebuild, which are served even from a database
+that has lost commits.
+"""
 
 REBUILD_REMEDY: Final = (
     "stop all brokers and run `aquifer metadata rebuild` (docs/operate/recovery.md)"
@@ -24,8 +31,8 @@ class DatabasePosition:
 
     Attributes:
         number: Increases along a history; normally PostgreSQL's clock in microseconds.
-        writer: The process that committed it, as 16 hex digits. A database that went back may reach the number again, but not
-            through this writer.
+        writer: The process that committed it, as 16 hex digits. A database that went back may reach
+            the number again, but not through this writer.
         cluster: See `cluster_digest`.
     """
 

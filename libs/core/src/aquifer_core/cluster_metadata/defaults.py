@@ -1,4 +1,7 @@
-"""The defaults of new topics, and of topic configs that delete records. They belong to the cluster, although each broker's settings name them."""
+"""The defaults of new topics, and of topic configs that delete records.
+
+They belong to the cluster, although each broker's settings name them.
+"""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -25,7 +28,8 @@ class ClusterDefault:
 
     Attributes:
         value: The `default_text` on which the brokers last agreed.
-        dispute: Says which brokers have another value. Unless it is empty, topics that rely on the default delete nothing.
+        dispute: Says which brokers have another value. Unless it is empty, topics that rely on the
+            default delete nothing.
         is_changing: The dispute will end by itself, because every broker states the same new value.
     """
 

@@ -7,7 +7,9 @@ from typing import NamedTuple
 
 
 class Gap(NamedTuple):
-    """Offsets of a partition whose records are lost, up to the exclusive `end_offset`. An operator may have `accepted` the loss.
+    """Offsets of a partition whose records are lost, up to the exclusive `end_offset`.
+
+    An operator may have `accepted` the loss.
 
     A gap hides nothing: readers consult it only for records that they cannot find.
     """

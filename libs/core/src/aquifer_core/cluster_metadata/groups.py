@@ -33,7 +33,10 @@ class StoredGroup(NamedTuple):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether the group has members, or is a share group. Only a document with members is large enough to be packed."""
+        """Whether the group has members, or is a share group.
+
+        Only a document with members is large enough to be packed.
+        """
         group = json.loads(self.document or "{}")
         parts = (group, group.get("classic", {}))
         return group.get("type") == "share" or any(

@@ -1,7 +1,8 @@
 """The object with which a leader hands the sealed logs of a converted topic over to the journal.
 
-It is stored before the leader's final report, and so before any replica is deleted or the journal acknowledges a record. It does not
-prove that the conversion ended, but all that it says is true either way.
+It is stored before the leader's final report, and so before any replica is deleted or the journal
+acknowledges a record. It does not prove that the conversion ended, but all that it says is true
+either way.
 """
 
 import gzip
@@ -81,7 +82,10 @@ class HandOver:
 
 
 def latest_logs(hand_overs: Iterable[HandOver]) -> dict[TopicIdPartition, SealedLog]:
-    """Returns each partition's log from the last attempt at a conversion. Within one version, a log's bounds only rise."""
+    """Returns each partition's log from the last attempt at a conversion.
+
+    Within one version, a log's bounds only rise.
+    """
     logs = [(hand_over, log) for hand_over in hand_overs for log in hand_over.logs]
     logs.sort(key=lambda pair: (pair[0].version, pair[1]))
     return {

@@ -6,7 +6,9 @@ from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 
 IDENTITY_HEADER: Final = "aquifer-cluster"
-"""Carries the database's identity in the metadata service's trailers, and the identity that the caller has learned there in a request."""
+"""Carries the database's identity in the metadata service's trailers, and the identity that the
+caller has learned there in a request.
+"""
 
 USED_STORE: Final = (
     "the database is empty, but its bucket and key prefix already hold a cluster. If that cluster's database was lost,"
@@ -27,7 +29,10 @@ def cluster_of(identity: str) -> str:
 
 
 def mismatch(service: str, own: str, callers: str) -> RemoteStorageUnavailableError:
-    """Returns the error for a caller with another identity. It is UNAVAILABLE, because every client then changes nothing."""
+    """Returns the error for a caller with another identity.
+
+    It is UNAVAILABLE, because every client then changes nothing.
+    """
     other = (
         "another database of this cluster than its caller, as in a rehearsal or after a rebuild"
         if cluster_of(own) == cluster_of(callers)

@@ -49,14 +49,17 @@ CLIENT_SETTINGS: Final = (
     *("max.connections", "max.connections.per.ip"),
     *("auto.create.topics.enable", "delete.topic.enable"),
 )
-"""The settings of a broker that can refuse a client or drop its state, and are no default of a topic config. Brokers register them."""
+"""The settings of a broker that can refuse a client or drop its state, and are no default of a
+topic config. Brokers register them.
+"""
 
 RESERVED_PREFIX: Final = "__"
 """Products keep their own topics under it, such as Amazon MSK its canary, whose writes never stop."""
 
 UNPROVEN: Final = (
-    "nothing shows that the producers have stopped, so a promotion could leave records behind; add --fence to have the source"
-    " refuse them, or stop them and add --clients-stopped, or add --force to give up their later records"
+    "nothing shows that the producers have stopped, so a promotion could leave records behind; "
+    "add --fence to have the source refuse them, or stop them and add --clients-stopped, or add "
+    "--force to give up their later records"
 )
 
 OTHER_WAY: Final = (
@@ -87,11 +90,15 @@ class Check(StrEnum):
 
 
 ACCEPTABLE: Final = tuple(Check)[5:]
-"""The kinds that `--accept` takes. Only `--force` passes the others, because they can leave records behind or unreadable."""
+"""The kinds that `--accept` takes. Only `--force` passes the others, because they can leave records
+behind or unreadable.
+"""
 
 
 class LinkPatterns:
-    """The topics and groups that a link copies. An empty `excluded` leaves out no topic, and an empty `groups` no group.
+    """The topics and groups that a link copies.
+
+    An empty `excluded` leaves out no topic, and an empty `groups` no group.
 
     Raises:
         InvalidRequestError: A pattern is invalid or too large. The message names its option.
@@ -106,7 +113,8 @@ class LinkPatterns:
         for option, pattern in (("--topics", topics), ("--exclude", excluded)):
             if re.search(r"[,\s]", _BRACKETED.sub("", pattern)):
                 raise InvalidRequestError(
-                    f"{option} has a comma or a space, which no topic name has; separate names with |, as in 'orders|users'"
+                    f"{option} has a comma or a space, which no topic name has; separate names "
+                    "with |, as in 'orders|users'"
                 )
 
     def has_topic(self, name: str) -> bool:
@@ -157,7 +165,10 @@ def _compiled(option: str, pattern: str) -> Any:
 
 
 def login_purpose(name: str, addresses: Iterable[tuple[str, int]]) -> str:
-    """The purpose for which a link's login is sealed. It names the brokers, so that the login cannot be sent to others."""
+    """The purpose for which a link's login is sealed.
+
+    It names the brokers, so that the login cannot be sent to others.
+    """
     return " ".join(["link", name, *sorted(f"{host}:{port}" for host, port in addresses)])
 
 
@@ -183,11 +194,17 @@ def unfence_command(link: str, *, needs_login: bool) -> str:
 def copy_again_remedy(topic: str) -> str:
     """What to do about a copy that has lost records. A link cannot tell a loss at its source from compaction."""
     delete = f"`aquifer topics delete {shell_arguments(topic)}`"
-    return f"make sure that the source has lost no records of its own, and then run {delete} to have all of them copied again"
+    return (
+        f"make sure that the source has lost no records of its own, and then run {delete} to have "
+        "all of them copied again"
+    )
 
 
 def part_of(acl: Acl, parts: int) -> int:
-    """The number of the request that carries an ACL, if all of them take this many. A principal's ACLs change together."""
+    """The number of the request that carries an ACL, if all of them take this many.
+
+    A principal's ACLs change together.
+    """
     return zlib.crc32(acl.principal.encode()) % max(1, parts)
 
 
@@ -226,9 +243,11 @@ def named(what: str, names: Collection[str]) -> list[str]:
 
 
 def equivalent_configs(values: Mapping[str, str]) -> dict[str, str]:
-    """Returns the values that mean here what a source topic's effective configs mean there, for those that differ.
+    """Returns the values that mean here what a source topic's effective configs mean there, for
+    those that differ.
 
-    Before Kafka 4.0, one limit covers past and future timestamps unless theirs are set. Kafka takes any negative size for no limit.
+    Before Kafka 4.0, one limit covers past and future timestamps unless theirs are set. Kafka takes
+    any negative size for no limit.
     """
     found = {}
     if (both := values.get("message.timestamp.difference.max.ms")) is not None:

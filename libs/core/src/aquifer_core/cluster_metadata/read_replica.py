@@ -14,7 +14,11 @@ READ_REPLICA_HEADER: Final = "aquifer-read-replica"
 
 
 class SourceTopic(NamedTuple):
-    """A tiered topic of the source. `leader_epoch` is the highest in its segments, and `is_protected` is None if the source cannot say."""
+    """A tiered topic of the source.
+
+    `leader_epoch` is the highest in its segments, and `is_protected` is None if the source cannot
+    say.
+    """
 
     topic_id: KafkaUuid
     name: str
@@ -32,14 +36,19 @@ class SourceTopics(NamedTuple):
 
 
 class SourceRange(NamedTuple):
-    """The offsets of a source partition that are tiered, and that its leader would return. `end_offset` is exclusive.
+    """The offsets of a source partition that are tiered, and that its leader would return.
 
-    `next_epoch` is an epoch that is known to begin at `end_offset`, so that tiered records from there on were given up, or else -1.
+    `end_offset` is exclusive.
+
+    `next_epoch` is an epoch that is known to begin at `end_offset`, so that tiered records from
+    there on were given up, or else -1.
 
     Attributes:
-        is_known: False if the source's database cannot describe the partition. The offsets then show only whether it has segments.
+        is_known: False if the source's database cannot describe the partition. The offsets then
+            show only whether it has segments.
         leader_epoch: The epoch of the latest known leader; -1 if there is none.
-        later_epochs: The leader's epochs after `last_epoch`, ascending, as pairs of epoch and start offset.
+        later_epochs: The leader's epochs after `last_epoch`, ascending, as pairs of epoch and start
+            offset.
     """
 
     start_offset: int
@@ -54,7 +63,10 @@ class SourceRange(NamedTuple):
 
 
 class SourceChanges(NamedTuple):
-    """The partitions whose range may have changed since a cursor, and the next cursor. None stands for all partitions."""
+    """The partitions whose range may have changed since a cursor, and the next cursor.
+
+    None stands for all partitions.
+    """
 
     cursor: int
     partitions: tuple[tuple[KafkaUuid, int], ...] | None

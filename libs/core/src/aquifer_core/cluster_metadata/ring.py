@@ -24,7 +24,8 @@ def rack_alternated(brokers: Iterable[BrokerInfo]) -> list[BrokerInfo]:
 def shifted_replicas(
     ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int
 ) -> tuple[int, ...]:
-    """Chooses the broker at position `leader` as leader, and followers that lie further on with each pass (`round_`) over the ring.
+    """Chooses the broker at position `leader` as leader, and followers that lie further on with
+    each pass (`round_`) over the ring.
 
     Each follower goes to a rack that has the fewest of the partition's replicas.
     """
@@ -45,7 +46,10 @@ def shifted_replicas(
 def fixed_replicas(
     ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int
 ) -> tuple[int, ...]:
-    """Chooses the same replicas in every pass. Only the followers' order varies, so that they share the partitions of a failed leader."""
+    """Chooses the same replicas in every pass.
+
+    Only the followers' order varies, so that they share the partitions of a failed leader.
+    """
     first, *followers = shifted_replicas(ring, leader, 0, factor)
     shift = round_ % max(1, len(followers))
     return (first, *followers[shift:], *followers[:shift])

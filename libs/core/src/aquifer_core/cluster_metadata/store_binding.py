@@ -9,8 +9,10 @@ class StoreBinding:
     """The store that metadata describes.
 
     Attributes:
-        store_id: the id in the store's marker object. Empty if an operator has approved whatever store is at `location`.
-        location: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file://ROOT/PREFIX`.
+        store_id: the id in the store's marker object. Empty if an operator has approved whatever
+            store is at `location`.
+        location: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or
+            `file://ROOT/PREFIX`.
     """
 
     store_id: str

@@ -2,8 +2,8 @@
 
 Internal: applications use the values of `aquifer_client`.
 
-They are separate so that a field for brokers does not change the public API. The service validates requests itself, because a broker must
-accept whatever a newer service sends.
+They are separate so that a field for brokers does not change the public API. The service validates
+requests itself, because a broker must accept whatever a newer service sends.
 """
 
 import re
@@ -30,9 +30,13 @@ CONVERSION_FEATURE: Final = "topic-conversion"
 STATELESS_FEATURE: Final = "stateless"
 """The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
 WITHDRAWN_FEATURE: Final = "withdrawn"
-"""The broker lacks a dependency or an offer that other brokers have. This feature comes and goes within a registration."""
+"""The broker lacks a dependency or an offer that other brokers have. This feature comes and goes
+within a registration.
+"""
 MISSED_COORDINATOR: Final = "misses="
-"""Followed by an address, this feature is the broker's vote that a running coordinator cannot be reached. It comes and goes too."""
+"""Followed by an address, this feature is the broker's vote that a running coordinator cannot be
+reached. It comes and goes too.
+"""
 MISSED_BROKER: Final = "misses-broker="
 """Followed by an id, this feature says that the broker cannot connect to that one."""
 DIFFERS: Final = "differs="
@@ -145,8 +149,8 @@ class PartitionInfo:
     """A partition's replicas and leadership.
 
     Attributes:
-        replicas: Broker ids, the preferred leader first; both old and new during a reassignment. After a rebuild, a
-            coordinated partition has none until a broker registers.
+        replicas: Broker ids, the preferred leader first; both old and new during a reassignment.
+            After a rebuild, a coordinated partition has none until a broker registers.
         isr: Empty when no replica is known to hold every committed record.
         leader_epoch: Rises when the leader or its process changes.
         partition_epoch: Rises with every change, except one of `directories` alone.
@@ -158,11 +162,12 @@ class PartitionInfo:
         leader_recovering: The log may have lost committed records, and takes no writes until its
             leader has reported where it resumes (KIP-704's leader recovery state).
         shard: The shard of the journal that orders a coordinated partition. It never changes.
-        directories: By broker id, the id of the log dir that has the replica's log (KIP-858). A replica without an entry
-            may begin with an empty log.
-        missing_replicas: The replicas whose brokers lack that log, each with the offset that the partition is known to
-            have reached. A leader ends their wait by flushing its own log.
-        min_resume_offset: After a missing replica was given up, the lowest offset at which the recovering leader may resume.
+        directories: By broker id, the id of the log dir that has the replica's log (KIP-858). A
+            replica without an entry may begin with an empty log.
+        missing_replicas: The replicas whose brokers lack that log, each with the offset that the
+            partition is known to have reached. A leader ends their wait by flushing its own log.
+        min_resume_offset: After a missing replica was given up, the lowest offset at which the
+            recovering leader may resume.
     """
 
     partition: int
@@ -247,10 +252,13 @@ class ClusterUpdate:
     """One message of the watch: a snapshot replaces everything, a delta only what it names.
 
     Attributes:
-        removed_broker_epoch: The highest epoch of a registration that was deleted, or the version of a later withdrawal or return. It may be 0 in a delta that changes no broker.
-        changed_partitions: In a delta, by topic id, the new states in topics of which nothing else has changed.
+        removed_broker_epoch: The highest epoch of a registration that was deleted, or the version
+            of a later withdrawal or return. It may be 0 in a delta that changes no broker.
+        changed_partitions: In a delta, by topic id, the new states in topics of which nothing else
+            has changed.
         defaults: All of the cluster's defaults. Empty in a heartbeat.
-        hidden_topics: The topics in the trash, or in a delta those that have changed. They may also be in `deleted_topic_ids`.
+        hidden_topics: The topics in the trash, or in a delta those that have changed. They may also
+            be in `deleted_topic_ids`.
         trash: Also in a heartbeat.
     """
 
@@ -427,12 +435,17 @@ class ReplicaReport:
         committed_without_last_known_isr: As leader, it has committed records that were written
             after the members of `last_known_isr` left the ISR.
         resume_offset: As recovering leader, the offset that its next record will get.
-        skipped_offsets: With `resume_offset`, how many offsets it has left out just before, to reach `min_resume_offset`.
+        skipped_offsets: With `resume_offset`, how many offsets it has left out just before, to
+            reach `min_resume_offset`.
         directory: The id of the log dir that has its log, or empty if the report does not say.
-        is_missing: The broker lacks the log that `PartitionInfo.directories` names. It is `offline` too.
-        is_erased: The broker has given up this log of a hidden topic, to make room. It is `offline` too.
-        is_flushed: As leader, it has flushed the records that it had when it learned of `missing_replicas`.
-        high_watermark: As leader, the offset below which it has committed records, or 0 if the report does not say.
+        is_missing: The broker lacks the log that `PartitionInfo.directories` names. It is `offline`
+            too.
+        is_erased: The broker has given up this log of a hidden topic, to make room. It is `offline`
+            too.
+        is_flushed: As leader, it has flushed the records that it had when it learned of
+            `missing_replicas`.
+        high_watermark: As leader, the offset below which it has committed records, or 0 if the
+            report does not say.
     """
 
     topic_id: KafkaUuid

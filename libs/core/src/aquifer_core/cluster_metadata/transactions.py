@@ -51,16 +51,19 @@ class Transaction:
 
     Attributes:
         producer: The identity that may use the id.
-        previous_producer: The same client's identity before the last epoch bump, accepted in retries. It equals `producer` while a
-            transaction is prepared without a bump.
+        previous_producer: The same client's identity before the last epoch bump, accepted in
+            retries. It equals `producer` while a transaction is prepared without a bump.
         marker_producer: The identity in the markers of a prepared transaction.
-        cluster_version: A version of the cluster metadata that is no older than any of `partitions`.
+        cluster_version: A version of the cluster metadata that is no older than any of
+            `partitions`.
         has_offsets: Whether the transaction may commit group offsets.
         timed_out: Whether the coordinator aborted it for exceeding `timeout_ms`.
         coordinator_epoch: Leaders reject markers with a lower epoch than they have seen.
-        decided_epoch: The coordinator epoch of a prepared transaction's `Decision`; 0 if its markers may share one with earlier markers.
+        decided_epoch: The coordinator epoch of a prepared transaction's `Decision`; 0 if its
+            markers may share one with earlier markers.
         version: Changes with every write; 0 before the first.
-        last_ended: Where the id's last completed transaction is in each partition, in an encoding that only brokers read.
+        last_ended: Where the id's last completed transaction is in each partition, in an encoding
+            that only brokers read.
     """
 
     transactional_id: str
@@ -94,7 +97,10 @@ class Transaction:
 
     @property
     def recovered_decision(self) -> Decision | None:
-        """The outcome of a transaction that a rebuild restored from the manifest, or None. Only such a one is complete and has partitions."""
+        """The outcome of a transaction that a rebuild restored from the manifest, or None.
+
+        Only such a one is complete and has partitions.
+        """
         if self.phase not in COMPLETED.values() or not self.partitions:
             return None
         return Decision(
@@ -109,8 +115,8 @@ class Transaction:
 class Decision:
     """The outcome of a transaction, in a form that stays true however old it gets.
 
-    All earlier markers of the producer have a lower `coordinator_epoch`, and its next transaction began only after every
-    partition had a marker of that epoch or a later one.
+    All earlier markers of the producer have a lower `coordinator_epoch`, and its next transaction
+    began only after every partition had a marker of that epoch or a later one.
     """
 
     producer_id: int
@@ -119,7 +125,9 @@ class Decision:
     committed: bool
 
     def decides(self, producer_epoch: int, last_coordinator_epoch: int) -> bool:
-        """Whether this is the outcome of the producer's open transaction in a log, given that log's state of the producer."""
+        """Whether this is the outcome of the producer's open transaction in a log, given that log's
+        state of the producer.
+        """
         return (
             producer_epoch == self.producer_epoch
             and last_coordinator_epoch < self.coordinator_epoch
@@ -130,7 +138,8 @@ class Stored(NamedTuple):
     """The result of a write.
 
     Attributes:
-        is_exposed: A rebuild could undo the write, because the database is not known to survive the loss of its machine.
+        is_exposed: A rebuild could undo the write, because the database is not known to survive the
+            loss of its machine.
     """
 
     version: int
@@ -143,7 +152,10 @@ class TransactionLog(Protocol):
     async def acquire(
         self, transactional_id: str, coordination: Coordination
     ) -> Transaction | None:
-        """Takes an id over by raising its coordinator epoch and version. The new epoch is a prepared transaction's `decided_epoch`."""
+        """Takes an id over by raising its coordinator epoch and version.
+
+        The new epoch is a prepared transaction's `decided_epoch`.
+        """
 
     async def get(self, transactional_id: str) -> Transaction | None:
         """Reads an id without taking it over."""

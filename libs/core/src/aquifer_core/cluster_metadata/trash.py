@@ -9,7 +9,9 @@ from typing import Final
 TRASH_ENABLE: Final = "aquifer.trash.enable"
 """The topic config by which a topic opts out."""
 REBUILT: Final = "rebuilt"
-"""The first word of the reasons that a rebuild gives. It is stored in the history of segments, so it must not change."""
+"""The first word of the reasons that a rebuild gives. It is stored in the history of segments, so
+it must not change.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +50,9 @@ class TrashReason(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disposal:
-    """What a storage service does with a segment that it is asked to delete: keep it in the trash for `keep_ms`, or erase it if that is 0."""
+    """What a storage service does with a segment that it is asked to delete: keep it in the trash
+    for `keep_ms`, or erase it if that is 0.
+    """
 
     keep_ms: int = 0
     reason: str = TrashReason.UNKNOWN

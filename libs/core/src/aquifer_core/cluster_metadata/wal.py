@@ -46,12 +46,18 @@ class WalFileId(NamedTuple):
 
     @property
     def repeat(self) -> WalFileId:
-        """The second name of a file, under which a broker repeats a stalled upload. Both have the same batches at the same positions."""
+        """The second name of a file, under which a broker repeats a stalled upload.
+
+        Both have the same batches at the same positions.
+        """
         return self._replace(sequence=self.sequence | _REPEAT_BIT)
 
     @property
     def original(self) -> WalFileId:
-        """The first name of a file, from either name. Its sequence tells the order in which a broker filled its files."""
+        """The first name of a file, from either name.
+
+        Its sequence tells the order in which a broker filled its files.
+        """
         if self.sequence < _REPEAT_BIT:
             return self
         return self._replace(sequence=self.sequence & ~_REPEAT_BIT)

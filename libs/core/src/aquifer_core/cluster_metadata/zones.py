@@ -31,7 +31,8 @@ def by_zone(brokers: Iterable[BrokerInfo], listener: str) -> dict[str, tuple[int
 
 
 def zone_broker(topic: str, partition: PartitionInfo, brokers: Collection[int]) -> int:
-    """Chooses which of a zone's brokers serves a coordinated partition: its leader, if that is among them or the zone has none.
+    """Chooses which of a zone's brokers serves a coordinated partition: its leader, if that is
+    among them or the zone has none.
 
     Rendezvous hashing spreads the partitions, and has one broker in each zone follow each log.
     """

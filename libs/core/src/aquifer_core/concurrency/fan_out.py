@@ -1,4 +1,7 @@
-"""Ways to run calls concurrently, which differ in what a failure does. All raise the failure itself, not an exception group."""
+"""Ways to run calls concurrently, which differ in what a failure does.
+
+All raise the failure itself, not an exception group.
+"""
 
 import asyncio
 from collections import deque

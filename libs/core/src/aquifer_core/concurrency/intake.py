@@ -1,7 +1,7 @@
 """Bounds the requests that start in one iteration of the event loop.
 
-Renewing a lease, accepting a connection and finishing a request each take several iterations. Without a bound, every iteration would
-serve all of thousands of callers.
+Renewing a lease, accepting a connection and finishing a request each take several iterations.
+Without a bound, every iteration would serve all of thousands of callers.
 """
 
 import asyncio
@@ -14,7 +14,9 @@ from weakref import WeakKeyDictionary
 _SLICE_S: Final = 0.005
 _WOKEN_TOGETHER: Final = 32
 _ITERATIONS_BETWEEN: Final = 12
-"""Work in progress gets so many iterations between two slices, unless they take longer than a slice. An RPC needs dozens."""
+"""Work in progress gets so many iterations between two slices, unless they take longer than a
+slice. An RPC needs dozens.
+"""
 
 type _Queue = deque[asyncio.Future[None]]
 
@@ -30,7 +32,8 @@ def has_backlog() -> bool:
 class Intake:
     """Lets requests start for one time slice in each iteration. The others wait.
 
-    Turns go round the senders, so that a sender with one request waits for one turn of each other sender, however many requests they have.
+    Turns go round the senders, so that a sender with one request waits for one turn of each other
+    sender, however many requests they have.
     """
 
     def __init__(self) -> None:

@@ -6,9 +6,12 @@ from typing import Any
 
 
 class TaskOwner:
-    """Keeps running tasks alive until it stops them. Unlike in a `TaskGroup`, a failure does not cancel the others.
+    """Keeps running tasks alive until it stops them.
 
-    `on_failure` receives the exception of each failed task. Without it, asyncio logs an exception that nobody retrieves.
+    Unlike in a `TaskGroup`, a failure does not cancel the others.
+
+    `on_failure` receives the exception of each failed task. Without it, asyncio logs an exception
+    that nobody retrieves.
     """
 
     def __init__(self, on_failure: Callable[[BaseException], object] | None = None) -> None:

@@ -16,7 +16,8 @@ class Transfer:
     """One request with a body. Times are the event loop's.
 
     Attributes:
-        is_overtaken: A later one of a similar size has succeeded in half its time, so the link does not explain its wait.
+        is_overtaken: A later one of a similar size has succeeded in half its time, so the link does
+            not explain its wait.
     """
 
     size_bytes: int
@@ -46,7 +47,8 @@ class Transfers:
         """Follows the transfer that the block makes, which needs a deadline of its own.
 
         Raises:
-            TimeoutError: `patience_s` have passed since it began, and since the last success of another before it was overtaken.
+            TimeoutError: `patience_s` have passed since it began, and since the last success of
+                another before it was overtaken.
         """
         now_s = asyncio.get_running_loop().time
         async with asyncio.timeout(patience_s) as timeout:
@@ -65,7 +67,10 @@ class Transfers:
         return next((each for each in self._open if not (each.is_small or each.is_overtaken)), None)
 
     def may_have_stalled(self, transfer: Transfer) -> bool:
-        """Whether a late transfer is worth repeating. While no large one succeeds, the cause is unknown, and the oldest finds it out."""
+        """Whether a late transfer is worth repeating.
+
+        While no large one succeeds, the cause is unknown, and the oldest finds it out.
+        """
         if transfer.is_small or transfer.is_overtaken:
             return True
         return (

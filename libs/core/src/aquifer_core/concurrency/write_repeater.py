@@ -23,7 +23,8 @@ _TOKENS_PER_OBJECT: Final = 0.04
 class WriteRepeater[Name]:
     """Runs the writes of one writer as tasks of `tasks`.
 
-    Each object earns a share of a token and a repeat costs one, so a store that is slow as a whole gets little extra load.
+    Each object earns a share of a token and a repeat costs one, so a store that is slow as a whole
+    gets little extra load.
     """
 
     def __init__(self, tasks: TaskOwner) -> None:

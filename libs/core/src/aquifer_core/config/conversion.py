@@ -1,7 +1,8 @@
 """The state of a topic that is being converted to a coordinated one.
 
-It is kept among the topic's configs, so brokers see it in step with the leaders, and the cluster manifest has it. Until the end the
-stored configs describe a leader-based topic, which is what a release without conversion takes it for.
+It is kept among the topic's configs, so brokers see it in step with the leaders, and the cluster
+manifest has it. Until the end the stored configs describe a leader-based topic, which is what a
+release without conversion takes it for.
 """
 
 from collections.abc import Mapping

@@ -1,10 +1,11 @@
 """Distinguishes the topic configs that a user has set from those that the cluster has added.
 
 Both are stored in one map, so that every release reads the values in force. Where the cluster could
-have added a key, a marker beside it records that a user set it. Tools that reconcile topics are shown
-only what users have set: they would otherwise try to delete the rest forever.
+have added a key, a marker beside it records that a user set it. Tools that reconcile topics are
+shown only what users have set: they would otherwise try to delete the rest forever.
 
-What a user has declared to no effect, such as a coordinated topic's replication factor, is stored under a key of its own.
+What a user has declared to no effect, such as a coordinated topic's replication factor, is stored
+under a key of its own.
 """
 
 from collections.abc import Container, Mapping
@@ -77,9 +78,12 @@ INTERNAL_KEYS: Final = frozenset(
 def configs_to_store(
     configs: Mapping[str, str], before: Mapping[str, str] | None = None, given: Container[str] = ()
 ) -> dict[str, str]:
-    """A topic's configs with the implied ones and the markers. A change to the mode `coordinator` is stored as a conversion.
+    """A topic's configs with the implied ones and the markers.
 
-    A topic that becomes diskless without a mode gets `coordinator`. Stored configs without a mode mean `leader`, and stay so.
+    A change to the mode `coordinator` is stored as a conversion.
+
+    A topic that becomes diskless without a mode gets `coordinator`. Stored configs without a mode
+    mean `leader`, and stay so.
 
     Args:
         configs: The configs of a new topic, or `before` with the changes applied.
@@ -87,7 +91,8 @@ def configs_to_store(
         given: The keys that the change names.
 
     Raises:
-        InvalidConfigurationError: The change sets a link, a source's protection or an invalid replication factor, or leaves a conversion without a mode.
+        InvalidConfigurationError: The change sets a link, a source's protection or an invalid
+            replication factor, or leaves a conversion without a mode.
     """
     configs = _with_mode_deferred(configs, before, given)
     for key, marker in _IMPLIED_MARKERS.items():
@@ -133,7 +138,10 @@ def with_factor(stored: Mapping[str, str], replication_factor: int) -> dict[str,
 
 
 def declared_factor(stored: Mapping[str, str]) -> int | None:
-    """The replication factor that a coordinated topic was given. It is None after a default of 1. Stored by 0.4.0: topics without it."""
+    """The replication factor that a coordinated topic was given.
+
+    It is None after a default of 1. Stored by 0.4.0: topics without it.
+    """
     text = stored.get(REPLICATION_FACTOR, "")
     is_number = text.isdecimal() and len(text) <= len(str(REPLICAS.most))
     return int(text) if is_number and 0 < int(text) <= REPLICAS.most else None
@@ -155,7 +163,9 @@ def requested_configs(stored: Mapping[str, str]) -> dict[str, str]:
 
 
 def described_configs(stored: Mapping[str, str]) -> dict[str, str]:
-    """The requested configs with the mode of a diskless topic spelt out, so that a tool which sends them back changes nothing."""
+    """The requested configs with the mode of a diskless topic spelt out, so that a tool which sends
+    them back changes nothing.
+    """
     requested = requested_configs(stored)
     mode = diskless_mode(requested)
     return requested | {DISKLESS_MODE: mode} if mode else requested
@@ -207,7 +217,10 @@ def _with_mode_deferred(
         for key in (DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE):
             stored.pop(key, None)
     elif current and is_bare:
-        remedy = f"the topic is being converted; to cancel that, also unset {DISKLESS_ENABLE}, or set {DISKLESS_MODE}=leader"
+        remedy = (
+            f"the topic is being converted; to cancel that, also unset {DISKLESS_ENABLE}, or set "
+            f"{DISKLESS_MODE}=leader"
+        )
         raise refusal(DISKLESS_MODE, "", remedy)
     return stored
 
@@ -219,7 +232,9 @@ def _without_conversion(configs: Mapping[str, str]) -> dict[str, str]:
 def _set_unused_aside(
     configs: dict[str, str], before: Mapping[str, str], given: Container[str]
 ) -> None:
-    """Moves values that a diskless topic cannot have to keys of their own, if the cluster made it diskless. Kafka accepts them for a plain topic."""
+    """Moves values that a diskless topic cannot have to keys of their own, if the cluster made it
+    diskless. Kafka accepts them for a plain topic.
+    """
     for key, unused in _UNUSED.items():
         if key in given:
             configs.pop(unused, None)
@@ -229,7 +244,9 @@ def _set_unused_aside(
 
 
 def _keep_factor(configs: dict[str, str], before: Mapping[str, str]) -> None:
-    """Keeps the replication factor through a request that replaces all configs, and drops it with a cancelled conversion."""
+    """Keeps the replication factor through a request that replaces all configs, and drops it with a
+    cancelled conversion.
+    """
     text = configs.pop(REPLICATION_FACTOR, before.get(REPLICATION_FACTOR))
     if text is not None and _has_factor(configs):
         configs[REPLICATION_FACTOR] = text

@@ -145,8 +145,9 @@ def _value(definition: Definition, properties: Mapping[str, str]) -> Any:
     for name, value in zip(given[1:], values[1:], strict=True):
         if value != values[0]:
             raise InvalidConfigurationError(
-                f"{given[0]}={quotable(properties[given[0]])!r} and {name}={quotable(properties[name])!r} contradict each"
-                f" other: they mean the same setting; keep one of them",
+                f"{given[0]}={quotable(properties[given[0]])!r} and "
+                f"{name}={quotable(properties[name])!r} contradict each other: they mean the same "
+                "setting; keep one of them",
                 metadata={"key": given[0], "value": properties[given[0]]},
             )
     return values[0]

@@ -1,6 +1,7 @@
 """The state of a coordinated topic that a link copies from another cluster.
 
-It is kept among the topic's configs, so brokers see it in step with the homes, and the cluster manifest and the trash have it.
+It is kept among the topic's configs, so brokers see it in step with the homes, and the cluster
+manifest and the trash have it.
 """
 
 from collections.abc import Mapping
@@ -27,7 +28,8 @@ class Linked(NamedTuple):
     docs/internals/links.md.
 
     Attributes:
-        is_sealed: Copying has ended, and the topic has its logs in the journal. It becomes writable once the bucket records that.
+        is_sealed: Copying has ended, and the topic has its logs in the journal. It becomes writable
+            once the bucket records that.
     """
 
     link: str
@@ -40,8 +42,9 @@ class Linked(NamedTuple):
     def refusal(self, topic: str) -> str:
         """Says why the topic cannot be changed, and what to do."""
         return (
-            f"topic {topic!r} is a read-only copy that link {self.link!r} keeps; change it at the source,"
-            f" or first stop its clients there and run `aquifer link promote {shell_arguments(self.link, topic, options='--clients-stopped')}`"
+            f"topic {topic!r} is a read-only copy that link {self.link!r} keeps; change it at the "
+            "source, or first stop its clients there and run `aquifer link promote "
+            f"{shell_arguments(self.link, topic, options='--clients-stopped')}`"
         )
 
 

@@ -31,9 +31,12 @@ def _loses_backslash(key: str, source: str) -> bool:
 
 
 def find_value_mistake(key: str, entry: KeyValue) -> str | None:
-    """Describes a lost backslash, or quotes or a comment that would become part of the value. It never quotes the value.
+    """Describes a lost backslash, or quotes or a comment that would become part of the value.
 
-    `key` is the property that gets the value. In a config provider's file, the entry has another key.
+    It never quotes the value.
+
+    `key` is the property that gets the value. In a config provider's file, the entry has another
+    key.
     """
     if _loses_backslash(key.lower(), entry.source) or re.search("[\ud800-\udfff]", entry.value):
         return rf"the value of {entry.key} would lose a backslash; write it as \\"

@@ -1,7 +1,8 @@
 """Whether ACLs protect a topic's records in the cluster that they come from.
 
-A link or a read replica records that among the topic's configs. It thus stays through a promotion, the trash and a rebuild.
-No request can change it, because any client of a broker without an authorizer may change configs.
+A link or a read replica records that among the topic's configs. It thus stays through a promotion,
+the trash and a rebuild. No request can change it, because any client of a broker without an
+authorizer may change configs.
 """
 
 from collections.abc import Mapping
@@ -14,7 +15,10 @@ PROTECTED: Final = "aquifer.protected.at.source"
 
 
 def protection_of(stored: Mapping[str, str]) -> bool | None:
-    """Whether the source protects a topic; None for a copy whose source has not said. Stored by 0.7.0: only such copies."""
+    """Whether the source protects a topic; None for a copy whose source has not said.
+
+    Stored by 0.7.0: only such copies.
+    """
     if PROTECTED in stored:
         return stored[PROTECTED] != "false"
     return None if link_of(stored) or is_replica_topic(stored) else False

@@ -80,19 +80,28 @@ _TABLE: Final = (
         "aquifer.expiration.paused",
         _B,
         False,
-        "Suspends compaction and retention by time and size. Set by `aquifer metadata rebuild`, removed by `aquifer metadata confirm`.",
+        (
+            "Suspends compaction and retention by time and size. Set by "
+            "`aquifer metadata rebuild`, removed by `aquifer metadata confirm`."
+        ),
     ),
     define(
         "aquifer.trash.enable",
         _B,
         True,
-        "Keeps the topic's deleted segments, and the topic if it is deleted, in the trash for the cluster's grace period.",
+        (
+            "Keeps the topic's deleted segments, and the topic if it is deleted, in the trash for "
+            "the cluster's grace period."
+        ),
     ),
     define(
         "cleanup.policy",
         _LIST,
         ("delete",),
-        "`delete` applies retention. `compact` keeps the latest record of each key; of the tiered topics, only coordinated ones allow it. Both can be set.",
+        (
+            "`delete` applies retention. `compact` keeps the latest record of each key; of the "
+            "tiered topics, only coordinated ones allow it. Both can be set."
+        ),
         validator=each_of("delete", "compact"),
         synonyms=("log.cleanup.policy",),
     ),
@@ -116,7 +125,10 @@ _TABLE: Final = (
         "compression.type",
         _S,
         "producer",
-        "Codec of stored batches: `uncompressed`, `gzip`, `snappy`, `lz4`, `zstd`, or `producer` to keep the producer's codec.",
+        (
+            "Codec of stored batches: `uncompressed`, `gzip`, `snappy`, `lz4`, `zstd`, or "
+            "`producer` to keep the producer's codec."
+        ),
         validator=one_of("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"),
         synonyms=("compression.type",),
     ),
@@ -138,13 +150,20 @@ _TABLE: Final = (
         DISKLESS_ENABLE,
         _B,
         False,
-        "Writes records straight to object storage. The topic becomes coordinated for good, unless `diskless.mode` is `leader`.",
+        (
+            "Writes records straight to object storage. The topic becomes coordinated for good, "
+            "unless `diskless.mode` is `leader`."
+        ),
     ),
     define(
         DISKLESS_MODE,
         _S,
         None,
-        "What orders the batches of a diskless topic: the batch `coordinator`, which converts an existing topic permanently, or the partition's `leader`. Unset: a topic that becomes diskless gets `coordinator`, and a diskless one keeps its mode.",
+        (
+            "What orders the batches of a diskless topic: the batch `coordinator`, which converts "
+            "an existing topic permanently, or the partition's `leader`. Unset: a topic that "
+            "becomes diskless gets `coordinator`, and a diskless one keeps its mode."
+        ),
         validator=one_of("leader", "coordinator"),
     ),
     define(
@@ -377,7 +396,10 @@ def is_compacted_remotely(configs: Mapping[str, str]) -> bool:
 
 
 def is_converting_compacted(configs: Mapping[str, str]) -> bool:
-    """Whether a compacted topic is being converted. It takes classic writes until the end, and its replicas keep their whole logs."""
+    """Whether a compacted topic is being converted.
+
+    It takes classic writes until the end, and its replicas keep their whole logs.
+    """
     return conversion_of(configs) is not None and "compact" in configs.get("cleanup.policy", "")
 
 
@@ -487,10 +509,15 @@ def _check_compaction_lags(
 
 
 def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) -> None:
-    """Refuses to start or stop compaction of a tiered topic in a conversion, because a compacted log is uploaded whole by its own rules."""
+    """Refuses to start or stop compaction of a tiered topic in a conversion, because a compacted
+    log is uploaded whole by its own rules.
+    """
     is_switched = is_converting_compacted(configs) != is_converting_compacted(before)
     if is_switched and is_true(before, REMOTE_STORAGE_ENABLE):
-        remedy = "a tiered topic cannot start or stop compaction during a conversion; change the policy once that is complete"
+        remedy = (
+            "a tiered topic cannot start or stop compaction during a conversion; change the "
+            "policy once that is complete"
+        )
         if "compact" in before.get("cleanup.policy", "") and not conversion_of(before):
             remedy = (
                 "the bucket has segments of an earlier conversion, which may be the only copy; first set"
@@ -514,9 +541,15 @@ def _check_diskless(values: Mapping[str, Any]) -> None:
 
 def _check_tiered(values: Mapping[str, Any], *, was_tiered: bool) -> None:
     if "compact" in (policy := values.get("cleanup.policy", ())):
-        remedy = "set cleanup.policy=delete or leave remote.storage.enable off; with delete, retention removes old records"
+        remedy = (
+            "set cleanup.policy=delete or leave remote.storage.enable off; with delete, retention "
+            "removes old records"
+        )
         if was_tiered:
-            remedy = f"to keep every record, use {_KEEP_ALL}; the topic can be compacted once it has {DISKLESS_MODE}=coordinator"
+            remedy = (
+                f"to keep every record, use {_KEEP_ALL}; the topic can be compacted once it has "
+                f"{DISKLESS_MODE}=coordinator"
+            )
         raise refusal(
             "cleanup.policy",
             ",".join(sorted(policy)),

@@ -11,11 +11,17 @@ from aquifer_core.health.findings import Finding, FindingCode
 ALLOW_UNPROTECTED: Final = "aquifer.allow.unprotected.copies"
 """The broker setting with which an operator accepts that everyone reads such topics."""
 IS_PROTECTED: Final = "which their source protects with ACLs"
-WITHHELD_REMEDY: Final = f"set authorizer.class.name on those brokers, or accept that every client reads the records with {ALLOW_UNPROTECTED}=true there"
+WITHHELD_REMEDY: Final = (
+    "set authorizer.class.name on those brokers, or accept that every client reads the records "
+    f"with {ALLOW_UNPROTECTED}=true there"
+)
 
 
 class Guard(StrEnum):
-    """To whom a broker serves a protected topic. A broker whose level `protects_copies` registers one of these as a feature."""
+    """To whom a broker serves a protected topic.
+
+    A broker whose level `protects_copies` registers one of these as a feature.
+    """
 
     NOBODY = "protected-withheld"
     """It has no authorizer."""

@@ -1,7 +1,8 @@
 """Checks the structure and size of a message before kio's native reader parses it.
 
-The reader preallocates arrays by their declared length, and a failed allocation aborts the process: a 40-byte
-request would suffice. It also rejects unknown tagged fields, which receivers must ignore (KIP-482), and unknown error codes.
+The reader preallocates arrays by their declared length, and a failed allocation aborts the process:
+a 40-byte request would suffice. It also rejects unknown tagged fields, which receivers must ignore
+(KIP-482), and unknown error codes.
 """
 
 import dataclasses
@@ -120,7 +121,10 @@ def request_walk(schema: type[Any]) -> Callable[[memoryview, int], Walk]:
 def readable_response(
     schema: Any, body: bytes, position: int, error_codes: Collection[int]
 ) -> bytes:
-    """Returns a response as the reader accepts it, with its fields still from `position` on. It raises as `request_walk`."""
+    """Returns a response as the reader accepts it, with its fields still from `position` on.
+
+    It raises as `request_walk`.
+    """
     walk, view = Walk(len(body), error_codes), memoryview(body)
     if _response(schema)(view, position, walk) > len(body):
         raise IndexError("the response ends too early")

@@ -1,7 +1,9 @@
-"""Detects records that a log has lost at its start or end, by comparing its bounds with those of the last audit.
+"""Detects records that a log has lost at its start or end, by comparing its bounds with those of
+the last audit.
 
-Code that deletes records on purpose first declares the new log start. The audit needs no knowledge of the other code that
-moves a start or an end: any start above the declared one, and any end below one that it has seen, is a loss.
+Code that deletes records on purpose first declares the new log start. The audit needs no knowledge
+of the other code that moves a start or an end: any start above the declared one, and any end below
+one that it has seen, is a loss.
 """
 
 from collections.abc import Iterator, Sequence
@@ -66,7 +68,8 @@ class Declaration(NamedTuple):
 class KnownBounds(NamedTuple):
     """What the audit last knew of a log.
 
-    The log start may rise up to `start_offset`. `end_offset` is a high watermark that the leader of `leader_epoch` reported.
+    The log start may rise up to `start_offset`. `end_offset` is a high watermark that the leader of
+    `leader_epoch` reported.
     """
 
     start_offset: int = 0
@@ -116,14 +119,18 @@ class SeenBounds:
 
 
 def compared(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
-    """Updates the known bounds from a leader's report, which must be newer than `known`. An unchanged log leaves them equal."""
+    """Updates the known bounds from a leader's report, which must be newer than `known`.
+
+    An unchanged log leaves them equal.
+    """
     return _with_start(_with_end(known, seen), seen)
 
 
 def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
     """Updates the known end, and records a loss if it fell.
 
-    Every later leader begins at or after a high watermark, so its lineage shows a fall even after producers have passed it.
+    Every later leader begins at or after a high watermark, so its lineage shows a fall even after
+    producers have passed it.
     """
     back = [loss for loss in known.losses if loss.move in _FALLS and _is_back(loss, seen)]
     losses = [loss for loss in known.losses if loss not in back]
@@ -133,7 +140,8 @@ def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
         end_offset = seen.end_of(divergence.leader_epoch)
         is_exact = seen.reaches_back_to(divergence.leader_epoch)
         if is_exact and divergence.end_offset < min(end_offset, known.end_offset):
-            # A disk from before that fall has returned, in place of the records since. No lineage shows when those are back.
+            # A disk from before that fall has returned, in place of the records since. No lineage
+            # shows when those are back.
             kept, epoch = divergence.end_offset, -1
         divergence = divergence._replace(end_offset=end_offset)
     # A declared start was committed too, even if no audit has seen the log since.

@@ -17,7 +17,10 @@ ESTABLISHED_FEATURE: Final = "established"
 
 
 class Kind(StrEnum):
-    """The kinds of offers, each with a clause for a broker that lacks one. Without an offer of the first two, the listener's others mean nothing."""
+    """The kinds of offers, each with a clause for a broker that lacks one.
+
+    Without an offer of the first two, the listener's others mean nothing.
+    """
 
     lack: str
 
@@ -78,7 +81,10 @@ def offers_of(broker: BrokerInfo) -> set[Offer]:
 
 
 def common_offers(brokers: Collection[BrokerInfo]) -> set[Offer]:
-    """Returns what all of the brokers offer. Clients cannot rely on more, so a listener can be added in a rolling restart."""
+    """Returns what all of the brokers offer.
+
+    Clients cannot rely on more, so a listener can be added in a rolling restart.
+    """
     return set.intersection(*map(offers_of, brokers)) if brokers else set()
 
 

@@ -34,7 +34,8 @@ class Commit(NamedTuple):
     """A request to the coordinator to assign offsets to a batch that is stored in a WAL file.
 
     Attributes:
-        has_predecessor: The producer's previous batch had no result yet. An idempotent batch must then continue the sequence.
+        has_predecessor: The producer's previous batch had no result yet. An idempotent batch must
+            then continue the sequence.
         predecessor: Encoded coordinates of that batch.
         log_append_time: The coordinator's clock gives the timestamp.
         is_last_try: The sender will not wait for a predecessor any longer.
@@ -58,7 +59,10 @@ class Result(NamedTuple):
 
 
 class EndRequest(NamedTuple):
-    """A request to write a transaction's markers. No batch of the transaction has a producer epoch below `batch_epoch`."""
+    """A request to write a transaction's markers.
+
+    No batch of the transaction has a producer epoch below `batch_epoch`.
+    """
 
     producer_id: int
     producer_epoch: int

@@ -23,15 +23,20 @@ _NOTICE: Final = struct.Struct(">Bqqhii?")
 _OFFSET: Final = struct.Struct(">xq")
 
 BATCH_ENTRY: Final = struct.Struct(">xq4xixIhi8xqqhi14x28sIIIx")
-"""Unpacks the entry of a batch: base offset, leader epoch, CRC, attributes, last offset delta, largest timestamp, producer id and epoch, and
-base sequence. Then the coordinates: file, position, size and CRC."""
+"""Unpacks the entry of a batch: base offset, leader epoch, CRC, attributes, last offset delta,
+largest timestamp, producer id and epoch, and base sequence. Then the coordinates: file, position,
+size and CRC.
+"""
 CHECKED_FROM: Final = 1 + ATTRIBUTES_POSITION
 """The position in a batch's entry at which the bytes that its placeholder's CRC covers begin."""
 MARKER_BYTES: Final = _MARKER.size
 
 
 class Kind(IntEnum):
-    """The type of an entry. Only batches and markers take offsets. A batch's payload is its placeholder, with offset and leader epoch."""
+    """The type of an entry. Only batches and markers take offsets.
+
+    A batch's payload is its placeholder, with offset and leader epoch.
+    """
 
     BATCH = 1
     MARKER = 2
@@ -64,7 +69,9 @@ class Marker(NamedTuple):
 
     @classmethod
     def padding(cls, offset: int, leader_epoch: int) -> Marker:
-        """Returns a marker that takes a lost offset, to show a broker that follows the log where a gap begins or ends."""
+        """Returns a marker that takes a lost offset, to show a broker that follows the log where a
+        gap begins or ends.
+        """
         return cls(offset, leader_epoch, -1, -1, -1, -1, False)
 
     @property
@@ -128,7 +135,8 @@ class Notice(NamedTuple):
 
 
 class Bounds(NamedTuple):
-    """A partition's leader epoch, log start and tiered prefix, which its home (the broker that tiers it) decides. No field ever falls.
+    """A partition's leader epoch, log start and tiered prefix, which its home (the broker that
+    tiers it) decides. No field ever falls.
 
     Attributes:
         leader_epoch: The home's leader epoch. Later batches and markers carry it.
@@ -152,7 +160,10 @@ class Bounds(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """The result of a batch that got no offset because it was refused or a duplicate. A resent commit gets the same result."""
+    """The result of a batch that got no offset because it was refused or a duplicate.
+
+    A resent commit gets the same result.
+    """
 
     coordinates: bytes
     error_code: int
@@ -170,7 +181,9 @@ class Outcome(NamedTuple):
 
 
 def encode_floor(wal_epoch: int) -> bytes:
-    """Returns the entry that raises the floor: commits from files of this WAL epoch and earlier ones are refused after it."""
+    """Returns the entry that raises the floor: commits from files of this WAL epoch and earlier
+    ones are refused after it.
+    """
     return _FLOOR.pack(Kind.FLOOR, wal_epoch)
 
 

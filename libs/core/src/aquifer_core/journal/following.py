@@ -22,8 +22,10 @@ class Position(NamedTuple):
 
     Attributes:
         offset: The end offset of the broker's log.
-        version: The version of the last update that the broker applied; -1 asks for an update at once.
-        bounds: The log start that the broker proposes. The broker that tiers the partition adds its epoch and the released offset.
+        version: The version of the last update that the broker applied; -1 asks for an update at
+            once.
+        bounds: The log start that the broker proposes. The broker that tiers the partition adds its
+            epoch and the released offset.
     """
 
     key: LogKey

@@ -1,7 +1,9 @@
-"""Generations of the journal. Every rebuild starts a new one (rule J7 in docs/internals/coordinator.md).
+"""Generations of the journal. Every rebuild starts a new one (rule J7 in
+docs/internals/coordinator.md).
 
-The generation is the upper part of a round's sequence. Whatever a former owner still mirrors therefore lies below the head of a
-rebuilt database, and the new generation lies above the head of every other database.
+The generation is the upper part of a round's sequence. Whatever a former owner still mirrors
+therefore lies below the head of a rebuilt database, and the new generation lies above the head of
+every other database.
 """
 
 from typing import Final

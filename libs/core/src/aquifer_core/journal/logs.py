@@ -32,5 +32,7 @@ def log_name(key: LogKey) -> str:
 
 
 def wal_namespace(cluster_id: str) -> str:
-    """Returns what replaces the cluster id in the keys of coordinated WAL files, which have no pins and must not be scanned for any."""
+    """Returns what replaces the cluster id in the keys of coordinated WAL files, which have no pins
+    and must not be scanned for any.
+    """
     return f"{cluster_id}-coordinated"

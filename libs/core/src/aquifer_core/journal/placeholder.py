@@ -79,7 +79,10 @@ class Coordinates(NamedTuple):
 
 
 def is_placeholder(batch: RecordBatch) -> bool:
-    """Whether a batch is a placeholder. Stored by 0.1.0: the attribute bit if a client set it, so that bit alone does not decide."""
+    """Whether a batch is a placeholder.
+
+    Stored by 0.1.0: the attribute bit if a client set it, so that bit alone does not decide.
+    """
     return (
         bool(batch.attributes & PLACEHOLDER_MASK)
         and batch.size_bytes == PLACEHOLDER_BYTES

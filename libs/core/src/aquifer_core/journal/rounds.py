@@ -31,7 +31,8 @@ class Round(NamedTuple):
     """An encoded round.
 
     Attributes:
-        term: The lease term of the coordinator that wrote it, so that equal entries of two owners make different rounds.
+        term: The lease term of the coordinator that wrote it, so that equal entries of two owners
+            make different rounds.
         wal_epoch: No file in this or an earlier round is of a later epoch.
     """
 

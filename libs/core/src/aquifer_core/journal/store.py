@@ -1,4 +1,7 @@
-"""The interfaces to a journal in the database and to its mirror in the bucket. The services' `.proto` files list the errors."""
+"""The interfaces to a journal in the database and to its mirror in the bucket.
+
+The services' `.proto` files list the errors.
+"""
 
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -71,8 +74,10 @@ class Shards:
     """All shards, with the cluster's WAL epoch and floor.
 
     Attributes:
-        candidates: By address, the shards wanted by each coordinator that has just made a `ShardClaim` without an impediment.
-        unreachable: The running coordinators that brokers have voted unreachable. They are no candidates.
+        candidates: By address, the shards wanted by each coordinator that has just made a
+            `ShardClaim` without an impediment.
+        unreachable: The running coordinators that brokers have voted unreachable. They are no
+            candidates.
     """
 
     cluster_id: str
@@ -93,7 +98,10 @@ class StoredLog(NamedTuple):
 
 
 class Chunk(NamedTuple):
-    """A partition's batches and markers between two checkpoints. It keeps the WAL epochs in its range from being deleted."""
+    """A partition's batches and markers between two checkpoints.
+
+    It keeps the WAL epochs in its range from being deleted.
+    """
 
     key: LogKey
     start_offset: int
@@ -124,7 +132,8 @@ class EpochUse:
     """Which WAL epochs are needed, from one snapshot of the database.
 
     Attributes:
-        floor: The WAL epoch up to which no file gets more commits: the lowest floor that any shard has checkpointed and mirrored.
+        floor: The WAL epoch up to which no file gets more commits: the lowest floor that any shard
+            has checkpointed and mirrored.
         used: First and last epochs of the chunks that begin at or below it.
     """
 
@@ -152,10 +161,11 @@ class JournalStore(Protocol):
         impediment: str = "",
         shards: ShardClaim | None = None,
     ) -> Shards:
-        """Renews a process's leases, and gives it the shards without an owner, unless it has an impediment and another process has none.
+        """Renews a process's leases, and gives it the shards without an owner, unless it has an
+        impediment and another process has none.
 
-        With `shards`, it gets only those that it wants, and each report's problem replaces `problem`.
-        Without, it wants the only shard, and is refused if there are several.
+        With `shards`, it gets only those that it wants, and each report's problem replaces
+        `problem`. Without, it wants the only shard, and is refused if there are several.
         """
 
     async def release(self, lease: Lease) -> None:
@@ -168,7 +178,9 @@ class JournalStore(Protocol):
         """
 
     async def require_round(self, shard: int, sequence: int) -> None:
-        """Marks the database as outdated if it lacks a round that it once had, or that round's shard, and raises DATABASE_OUTDATED."""
+        """Marks the database as outdated if it lacks a round that it once had, or that round's
+        shard, and raises DATABASE_OUTDATED.
+        """
 
     def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round]:
         """The rounds after a sequence that are not checkpointed, or whose files can still be committed, in order."""
@@ -186,7 +198,9 @@ class JournalStore(Protocol):
         """Names some logs that have producers, none of which was stored in the last `quiet_ms`."""
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
-        """Reads, for one log after the other, the first chunks that end after its offset, until a size limit is reached."""
+        """Reads, for one log after the other, the first chunks that end after its offset, until a
+        size limit is reached.
+        """
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
         """Stores a checkpoint, and drops the rounds and chunks that it makes needless."""
@@ -213,7 +227,10 @@ class MirrorObject(NamedTuple):
 
     @property
     def repeat(self) -> MirrorObject:
-        """The second name of an object, under which an owner repeats a stalled upload. Readers take a round's term from the round."""
+        """The second name of an object, under which an owner repeats a stalled upload.
+
+        Readers take a round's term from the round.
+        """
         return self._replace(term=self.term | 1 << 62)
 
 

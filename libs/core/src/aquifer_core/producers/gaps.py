@@ -19,16 +19,19 @@ def has_sequence_gap(entry: ProducerEntry | None, batch: RecordBatch) -> bool:
 
 
 class UnknownProducers:
-    """Distinguishes an expired producer, which may continue at any sequence, from a new one whose first batch is late."""
+    """Distinguishes an expired producer, which may continue at any sequence, from a new one whose
+    first batch is late.
+    """
 
     def __init__(self) -> None:
         self._lowest_refused: dict[Hashable, tuple[int, Hashable]] = {}
 
     def is_oldest(self, partition: Hashable, batch: RecordBatch, stored: Hashable) -> bool:
-        """Whether a batch is an unknown producer's oldest outstanding one, and may be accepted although its sequence is not 0.
+        """Whether a batch is an unknown producer's oldest outstanding one, and may be accepted
+        although its sequence is not 0.
 
-        Producers retry in order, so the lowest sequence is accepted when it comes from a second place in storage.
-        A batch whose predecessor failed at the sending broker must not get here.
+        Producers retry in order, so the lowest sequence is accepted when it comes from a second
+        place in storage. A batch whose predecessor failed at the sending broker must not get here.
         """
         refused, seen = self._lowest_refused, (batch.base_sequence, stored)
         key = (partition, batch.producer_id, batch.producer_epoch)

@@ -1,6 +1,7 @@
 """What a segment says by itself about the transactions that are open at its end.
 
-A transaction index has an abort only in the segment with its marker, so a loss there would reveal the records in earlier ones.
+A transaction index has an abort only in the segment with its marker, so a loss there would reveal
+the records in earlier ones.
 """
 
 from collections import defaultdict
@@ -12,7 +13,8 @@ from aquifer_core.formats.log_dir.producer_rows import open_transactions
 
 
 class OpenAtEnd(NamedTuple):
-    """The transactions that are open at a segment's end and not known to commit, as index entries that hide their records.
+    """The transactions that are open at a segment's end and not known to commit, as index entries
+    that hide their records.
 
     Attributes:
         undecided: The snapshot has no outcome for them. Apache Kafka's snapshots never have any.

@@ -50,7 +50,8 @@ class CompletedTransaction(NamedTuple):
 class ProducerState:
     """State of all producers of a log for all records below `map_end_offset`.
 
-    Producers are kept packed. `get` and `entries` unpack them for good, so code that may meet many uses `peek` and `summaries`.
+    Producers are kept packed. `get` and `entries` unpack them for good, so code that may meet many
+    uses `peek` and `summaries`.
     """
 
     def __init__(self, map_end_offset: int = 0, entries: Iterable[StoredProducer] = ()) -> None:
@@ -94,9 +95,11 @@ class ProducerState:
         return self._table.changed_bytes
 
     def take_changes(self) -> bytes:
-        """Returns a snapshot of the producers that have changed since the last call or `forget_changes`, or empty bytes.
+        """Returns a snapshot of the producers that have changed since the last call or
+        `forget_changes`, or empty bytes.
 
-        Removals are not recorded: the snapshots together give the last state of every producer, also of an expired one.
+        Removals are not recorded: the snapshots together give the last state of every producer,
+        also of an expired one.
         """
         return snapshot_of([rows]) if (rows := self._table.take_changes()) else b""
 
@@ -265,7 +268,8 @@ class ProducerState:
     def aborted_transaction(self, completed: CompletedTransaction) -> AbortedTransaction:
         """The transaction index entry of an aborted transaction.
 
-        Its last stable offset is the first offset of the oldest transaction still open, else the offset after the marker.
+        Its last stable offset is the first offset of the oldest transaction still open, else the
+        offset after the marker.
         """
         stable = min(self._ongoing, default=completed.last_offset + 1)
         return AbortedTransaction(

@@ -1,6 +1,7 @@
 """Keeps the producers of a log packed, in the rows that a snapshot has for them.
 
-A dictionary of numbers and bytes takes a seventh of the memory of entry objects, and the garbage collector does not visit it.
+A dictionary of numbers and bytes takes a seventh of the memory of entry objects, and the garbage
+collector does not visit it.
 """
 
 import struct
@@ -61,7 +62,10 @@ class ProducerTable:
         return self._size_bytes
 
     def load(self, snapshot: bytes, opened: dict[int, int]) -> Iterator[None]:
-        """Fills an empty table, and yields between short steps. `opened` gets the first offset of each producer's open transaction."""
+        """Fills an empty table, and yields between short steps.
+
+        `opened` gets the first offset of each producer's open transaction.
+        """
         table, oldest_ms = self._rows, _NEVER_MS
         for count, (producer_id, rows, time_ms, first) in enumerate(split_producers(snapshot), 1):
             table[producer_id] = rows
@@ -114,7 +118,10 @@ class ProducerTable:
         *,
         is_transactional: bool,
     ) -> bool:
-        """Records a producer's first batch, or a further one of its epoch, without unpacking it. Returns False for any other."""
+        """Records a producer's first batch, or a further one of its epoch, without unpacking it.
+
+        Returns False for any other.
+        """
         first_offset, last_offset = offsets.start, offsets.stop - 1
         delta = last_offset - first_offset
         sequence = -1 if sequence < 0 else (sequence + delta) & _MAX_SEQUENCE
@@ -246,7 +253,10 @@ def _unpack(rows: bytes) -> ProducerEntry:
 
 
 def _capped(rows: bytes) -> bytes:
-    """Lowers timestamps to the producer's own. Kafka drops expired rows one by one, so a supplement must not outlive that."""
+    """Lowers timestamps to the producer's own.
+
+    Kafka drops expired rows one by one, so a supplement must not outlive that.
+    """
     _, own_ms, _, _ = SUMMARY.unpack_from(rows, -ROW_BYTES)
     return b"".join(
         ROW.pack(*batch, min(time_ms, own_ms), kind, begun)

@@ -32,7 +32,9 @@ def first_difference(
     first_offset: int,
     last_offset: int,
 ) -> int | None:
-    """The first offset of a range, both ends inclusive, that two lineages wrote in different epochs; None when there is none."""
+    """The first offset of a range, both ends inclusive, that two lineages wrote in different
+    epochs; None when there is none.
+    """
     epochs, others = LeaderEpochCache(one), LeaderEpochCache(other)
     borders = {
         entry.start_offset

@@ -56,9 +56,11 @@ class RetentionPreview(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogQuery:
-    """Query for one log and up to `max_segments` rolled segments ending at or after `segments_from_offset`.
+    """Query for one log and up to `max_segments` rolled segments ending at or after
+    `segments_from_offset`.
 
-    With `catch_up`, a leader's log first gets every record that was acknowledged, which the home of a coordinated partition may lack.
+    With `catch_up`, a leader's log first gets every record that was acknowledged, which the home of
+    a coordinated partition may lack.
     """
 
     topic_id_partition: TopicIdPartition
@@ -80,9 +82,10 @@ class LogDescription:
         retention_preview: None unless the query asked for it.
         active_segment: None if it is empty, or the query asked for no segments.
         released_offset: no replica of a diskless partition starts from a remote segment below it.
-        layout: a hash of the role, the segments and the offsets that tiering depends on, which appends to the active segment do not
-            change.
-        deleted_from_offset: the first of the deleted records that the log holds until they are tiered for the trash; None if it has none.
+        layout: a hash of the role, the segments and the offsets that tiering depends on, which
+            appends to the active segment do not change.
+        deleted_from_offset: the first of the deleted records that the log holds until they are
+            tiered for the trash; None if it has none.
     """
 
     topic_id_partition: TopicIdPartition

@@ -1,4 +1,7 @@
-"""Which storage plugin wrote a segment. Kafka's metadata does not say, so the reason of the update that finished it does."""
+"""Which storage plugin wrote a segment.
+
+Kafka's metadata does not say, so the reason of the update that finished it does.
+"""
 
 from typing import Final
 

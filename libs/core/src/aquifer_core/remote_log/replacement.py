@@ -55,10 +55,13 @@ def check_inputs(
 
 
 def outdated_segments(segments: Iterable[RemoteLogSegmentMetadata]) -> set[KafkaUuid]:
-    """Returns the ids of the stored segments that later generations have replaced. The remaining segments hold all their offsets.
+    """Returns the ids of the stored segments that later generations have replaced.
 
-    It does not matter which outputs were committed. Each had the bounds of the current segments when it got its generation,
-    and could be committed only while that was the newest. So the newest wins, and whatever it touches is dropped whole.
+    The remaining segments hold all their offsets.
+
+    It does not matter which outputs were committed. Each had the bounds of the current segments
+    when it got its generation, and could be committed only while that was the newest. So the newest
+    wins, and whatever it touches is dropped whole.
     """
     kept, rewritten, losers = _Offsets(), _Offsets(), []
     for segment in sorted(

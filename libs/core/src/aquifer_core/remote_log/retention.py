@@ -198,7 +198,10 @@ def _before_copies_in_progress(ordered: _Segments, policy: RetentionPolicy) -> _
 
 
 def _unfinished(segments: _Segments) -> list[RetentionCandidate]:
-    """Selects the unfinished deletions, least recently attempted first. Each attempt updates the segment's event time."""
+    """Selects the unfinished deletions, least recently attempted first.
+
+    Each attempt updates the segment's event time.
+    """
     deleting = [segment for segment in segments if segment.state is _State.DELETE_SEGMENT_STARTED]
     return [
         RetentionCandidate(metadata=segment, reason=RetentionReason.DELETE_UNFINISHED)

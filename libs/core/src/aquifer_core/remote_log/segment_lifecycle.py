@@ -117,10 +117,13 @@ def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmen
 def refuse_late_deletion(
     update: RemoteLogSegmentMetadataUpdate, before: RemoteLogSegmentState
 ) -> None:
-    """Protects new copies from a delayed run of an earlier partition deletion. Call it only if the partition is not being deleted.
+    """Protects new copies from a delayed run of an earlier partition deletion.
+
+    Call it only if the partition is not being deleted.
 
     Raises:
-        PreconditionError: the update deletes the segment because its partition is deleted (INVALID_PARTITION_TRANSITION).
+        PreconditionError: the update deletes the segment because its partition is deleted
+            (INVALID_PARTITION_TRANSITION).
     """
     deleting = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
     if (update.reason, update.state) == (PARTITION_DELETED, deleting) and before is not deleting:

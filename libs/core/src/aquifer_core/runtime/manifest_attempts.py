@@ -14,8 +14,8 @@ STORED_SEQUENCE: Final = "storedSequence"
 class ManifestAttempts:
     """The attempts to get one change into the bucket.
 
-    Each attempt asks for a new manifest, because the metadata service cannot tell it from a new change. The manifest that the
-    first attempt has asked for is enough, however.
+    Each attempt asks for a new manifest, because the metadata service cannot tell it from a new
+    change. The manifest that the first attempt has asked for is enough, however.
     """
 
     def __init__(self) -> None:

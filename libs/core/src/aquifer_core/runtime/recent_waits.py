@@ -23,7 +23,10 @@ class RecentWaits:
             self._samples.append((now_s, wait_s))
 
     def median_s(self) -> float:
-        """Returns the median of the last 15 s, or that of the last 5 s if that is lower. It is 0 for a few waits or a short burst."""
+        """Returns the median of the last 15 s, or that of the last 5 s if that is lower.
+
+        It is 0 for a few waits or a short burst.
+        """
         longer, shorter = self._since(WINDOW_S), self._since(WINDOW_S / 3)
         if (
             len(longer) < _MIN_SAMPLES

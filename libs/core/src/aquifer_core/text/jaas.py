@@ -1,7 +1,10 @@
-"""Reads and writes the value of `sasl.jaas.config`, as Kafka's `JaasConfig` reads it. Errors never quote the value, which contains passwords.
+"""Reads and writes the value of `sasl.jaas.config`, as Kafka's `JaasConfig` reads it.
 
-Three likely mistakes that Kafka accepts are refused: typographic quotes, an unclosed quote, and a slash that would cut an unquoted value short.
-Unlike in Kafka, an unquoted value may start with a digit or contain `@`, a quoted one may span lines, and every Unicode space separates words.
+Errors never quote the value, which contains passwords.
+
+Three likely mistakes that Kafka accepts are refused: typographic quotes, an unclosed quote, and a
+slash that would cut an unquoted value short. Unlike in Kafka, an unquoted value may start with a
+digit or contain `@`, a quoted one may span lines, and every Unicode space separates words.
 """
 
 import re
@@ -46,7 +49,8 @@ def parse_login_module(text: str, *, lenient: bool = False) -> LoginModule:
         raise ValueError("it must start with the class of a login module, followed by `required`")
     if tokens[-1] != ";" or tokens.count(";") > 1:
         raise ValueError(
-            "it must have one login module and one semicolon, at its end; to continue a line, make a backslash its last character"
+            "it must have one login module and one semicolon, at its end; to continue a line, "
+            "make a backslash its last character"
         )
     options = []
     for number, start in enumerate(range(2, len(tokens) - 1, 3), start=1):

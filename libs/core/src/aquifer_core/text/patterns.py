@@ -1,4 +1,7 @@
-"""Regular expressions from users. RE2 matches in time proportional to the text, so none of them can hold up a process."""
+"""Regular expressions from users.
+
+RE2 matches in time proportional to the text, so none of them can hold up a process.
+"""
 
 import re
 from collections.abc import Iterator

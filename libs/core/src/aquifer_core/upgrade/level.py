@@ -1,7 +1,10 @@
-"""The cluster level, which says what every process of a cluster can do. It is Kafka's `MetadataVersion`.
+"""The cluster level, which says what every process of a cluster can do.
 
-The metadata database stores one level. Each process reports the highest level that it supports, and the metadata service raises the
-stored one once all of them support a higher one. The level never falls, so a process below it is refused.
+It is Kafka's `MetadataVersion`.
+
+The metadata database stores one level. Each process reports the highest level that it supports, and
+the metadata service raises the stored one once all of them support a higher one. The level never
+falls, so a process below it is refused.
 
 A new cluster starts at the latest level. During a rolling upgrade the level stays at that of the
 previous release, so the upgraded processes store and send nothing that the others would misread.
@@ -9,8 +12,9 @@ The cost is that one old process keeps the new behaviour off for the whole clust
 process can return to the previous release once the level has risen.
 `aquifer_metadata.domain.roster.level` decides which processes count.
 
-To add a stored format or a call that the previous release would misread, add a level with a predicate, and use the new thing only
-where the predicate holds. The levels of a release are fixed once it is out.
+To add a stored format or a call that the previous release would misread, add a level with a
+predicate, and use the new thing only where the predicate holds. The levels of a release are fixed
+once it is out.
 """
 
 from enum import IntEnum
@@ -23,7 +27,10 @@ _USER_AGENT_PREFIX: Final = "aquifer-level/"
 
 
 class ClusterLevel(IntEnum):
-    """The levels that this release knows. A newer peer may report a higher number, so levels travel as plain integers."""
+    """The levels that this release knows.
+
+    A newer peer may report a higher number, so levels travel as plain integers.
+    """
 
     UNSUPPORTED = 0
     """That of a process from which no rolling upgrade leads here."""
@@ -42,7 +49,9 @@ class ClusterLevel(IntEnum):
 
     @property
     def reports_directories(self) -> bool:
-        """Whether a broker reports the log dir of each replica, and reports a replica as missing instead of beginning it again."""
+        """Whether a broker reports the log dir of each replica, and reports a replica as missing
+        instead of beginning it again.
+        """
         return self >= ClusterLevel.RELEASE_0_8
 
     @property
@@ -52,7 +61,9 @@ class ClusterLevel(IntEnum):
 
     @property
     def awaits_bucket(self) -> bool:
-        """Whether storage services write the manifests that requests wait for, and coordinators mirror the rounds that the database does not protect."""
+        """Whether storage services write the manifests that requests wait for, and coordinators
+        mirror the rounds that the database does not protect.
+        """
         return self >= ClusterLevel.RELEASE_0_8
 
     @property

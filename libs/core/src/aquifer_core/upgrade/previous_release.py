@@ -1,10 +1,14 @@
-"""All that a rolling upgrade from the previous release needs. The next release rewrites this module.
+"""All that a rolling upgrade from the previous release needs.
 
-Release 0.7.0 has no cluster level. It looks for four signs of an older peer instead, so this release must show them: the features of
-brokers, the user agent, the comment on `LISTEN`, and the request fields whose comment in `protos` names this module.
+The next release rewrites this module.
 
-Its metadata service also goes on serving after the migration, so the schema keeps three things that this release does not use: the
-tables `older_process` and `transaction_state`, and the column `cluster.trash_by_default`.
+Release 0.7.0 has no cluster level. It looks for four signs of an older peer instead, so this
+release must show them: the features of brokers, the user agent, the comment on `LISTEN`, and the
+request fields whose comment in `protos` names this module.
+
+Its metadata service also goes on serving after the migration, so the schema keeps three things that
+this release does not use: the tables `older_process` and `transaction_state`, and the column
+`cluster.trash_by_default`.
 """
 
 from collections.abc import Collection, Iterable

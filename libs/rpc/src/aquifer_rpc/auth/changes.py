@@ -20,7 +20,10 @@ _EVENT_CHARACTERS: Final = 100_000
 
 
 def config_entry(key: str, value: str | None, operation: str = "SET") -> Change:
-    """Describes the change of a config. It includes the value only for a known topic config, because any other may be a secret."""
+    """Describes the change of a config.
+
+    It includes the value only for a known topic config, because any other may be a secret.
+    """
     entry = {"key": shortened(key), "operation": operation}
     definition = TOPIC_DEFINITIONS.get(key)
     if value is not None and definition is not None and not definition.sensitive:

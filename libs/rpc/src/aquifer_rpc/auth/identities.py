@@ -79,7 +79,10 @@ class Identities:
         return len(self.tokens) + len(self.certificates)
 
     def by_token(self, token: str) -> Principal | None:
-        """Returns a token's principal, or None. It looks up the digest, so the time taken reveals nothing about a token."""
+        """Returns a token's principal, or None.
+
+        It looks up the digest, so the time taken reveals nothing about a token.
+        """
         return self.tokens.get(token_digest(token)) if TOKEN.fullmatch(token) else None
 
     def by_certificate(self, names: Collection[str]) -> Principal | None:
@@ -99,7 +102,8 @@ def _parse(line: str) -> tuple[str | re.Pattern[str], Principal]:
     match = _LINE.fullmatch(line)
     if match is None:
         raise ValueError(
-            "expected NAME ROLE CREDENTIAL separated by spaces, where CREDENTIAL is token:TOKEN, sha256:DIGEST or cert:NAME"
+            "expected NAME ROLE CREDENTIAL separated by spaces, where CREDENTIAL is token:TOKEN, "
+            "sha256:DIGEST or cert:NAME"
         )
     name, role, kind, value = match.groups()
     if role.upper() not in Role.__members__:

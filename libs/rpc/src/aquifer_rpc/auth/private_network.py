@@ -1,4 +1,6 @@
-"""The rule for every port: beyond loopback it needs TLS and authenticated callers, or the statement that the network is private."""
+"""The rule for every port: beyond loopback it needs TLS and authenticated callers, or the statement
+that the network is private.
+"""
 
 import os
 from typing import Final
@@ -7,7 +9,9 @@ from aquifer_core.config.definitions import refusal
 from aquifer_core.properties import refused
 
 PRIVATE_NETWORK: Final = "AQUIFER_PRIVATE_NETWORK"
-"""The operator's statement that every host that can reach the process is trusted. It is the same variable for every program."""
+"""The operator's statement that every host that can reach the process is trusted. It is the same
+variable for every program.
+"""
 
 
 def require_private_network(key: str, problem: str, remedy: str) -> None:

@@ -27,7 +27,9 @@ class Rule:
 
 
 def _without_incarnations(response: Any) -> Any:
-    """Removes the brokers' incarnations from a response, because brokers prove their identity to each other with them."""
+    """Removes the brokers' incarnations from a response, because brokers prove their identity to
+    each other with them.
+    """
     if response.snapshot.brokers or response.delta.brokers:
         response = copy.deepcopy(response)
         for broker in (*response.snapshot.brokers, *response.delta.brokers):

@@ -25,7 +25,10 @@ _COMMENT: Final = re.compile(r"(^|\s)#.*")
 
 
 def read_lines(path: Path) -> dict[int, str]:
-    """The lines of a credentials file by number, without comments and blank lines. It raises as `read_credentials_text` does."""
+    """The lines of a credentials file by number, without comments and blank lines.
+
+    It raises as `read_credentials_text` does.
+    """
     lines = (_COMMENT.sub("", line).strip() for line in read_credentials_text(path).split("\n"))
     return {number: line for number, line in enumerate(lines, start=1) if line}
 

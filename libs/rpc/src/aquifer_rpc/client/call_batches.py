@@ -29,9 +29,12 @@ class _Waiting[W, R](NamedTuple):
 
 
 class CallBatches[W: Message, R]:
-    """Sends a lone write at once, and otherwise whatever has gathered meanwhile. No write is ever sent twice.
+    """Sends a lone write at once, and otherwise whatever has gathered meanwhile.
 
-    Unlike in a `RequestBatcher`, each call has a task of its own, so that a caller who gives up does not interrupt the others' writes.
+    No write is ever sent twice.
+
+    Unlike in a `RequestBatcher`, each call has a task of its own, so that a caller who gives up
+    does not interrupt the others' writes.
 
     Attributes:
         waits: The time from a write's arrival to its result.
@@ -42,7 +45,8 @@ class CallBatches[W: Message, R]:
     ) -> None:
         """`send` returns the results in order, within a deadline. Its error is that of every write.
 
-        After a call that takes longer than `slow_s`, batches shrink. An overloaded server would otherwise finish no call in time.
+        After a call that takes longer than `slow_s`, batches shrink. An overloaded server would
+        otherwise finish no call in time.
         """
         self._slow_s = slow_s
         self._max_writes = BATCHED_WRITES.most // 4
@@ -54,7 +58,9 @@ class CallBatches[W: Message, R]:
         self._timer: asyncio.TimerHandle | None = None
 
     def submit(self, write: W) -> asyncio.Future[R]:
-        """Queues a write. It is never sent if its result is cancelled first, or if its turn takes longer than `MAX_WAIT_S`."""
+        """Queues a write. It is never sent if its result is cancelled first, or if its turn takes
+        longer than `MAX_WAIT_S`.
+        """
         result: asyncio.Future[R] = asyncio.get_running_loop().create_future()
         self._waiting.append(_Waiting(write, time.monotonic(), contextvars.copy_context(), result))
         if not self._timer:

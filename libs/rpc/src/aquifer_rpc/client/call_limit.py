@@ -27,6 +27,9 @@ class CallLimit:
 def waited_too_long(wait_s: float) -> UnavailableError:
     """Returns the error of a request that was never sent."""
     return UnavailableError(
-        f"the request has waited {wait_s:g} s behind earlier ones, and was not sent; `aquifer status` names what is slow",
+        (
+            f"the request has waited {wait_s:g} s behind earlier ones, and was not sent; "
+            "`aquifer status` names what is slow"
+        ),
         reason=ErrorReason.PEER_UNAVAILABLE,
     )

@@ -102,12 +102,15 @@ async def call_upload[Req, Res](
 async def call_on_stream[Req, Res](
     method: grpc.aio.StreamStreamMultiCallable[Req, Res], request: Req, *, deadline_s: float
 ) -> Res | None:
-    """Exchanges a request for a response on a bidirectional stream, which stays open for later calls. It is never retried.
+    """Exchanges a request for a response on a bidirectional stream, which stays open for later
+    calls. It is never retried.
 
-    The server must answer each request once, and end its streams after a while: it sees only the headers of a stream's first call.
+    The server must answer each request once, and end its streams after a while: it sees only the
+    headers of a stream's first call.
 
     Returns:
-        None if the stream ended without a response or an error that can be read. The request may have taken effect.
+        None if the stream ended without a response or an error that can be read. The request may
+        have taken effect.
 
     Raises:
         AquiferError: a server or transport error.
@@ -139,7 +142,8 @@ def limited[S](stub: S, limit: CallLimit) -> S:
 class Method:
     """A stub method on a `Channel`, wrapping one gRPC callable per endpoint.
 
-    Called directly (`await stub.X(request, timeout=1)`, `async for x in stub.Y(request)`) it behaves as the functions above.
+    Called directly (`await stub.X(request, timeout=1)`, `async for x in stub.Y(request)`) it
+    behaves as the functions above.
     """
 
     name: str

@@ -110,9 +110,10 @@ class Endpoint:
 class Endpoints:
     """Orders endpoints by their health, and puts those of the caller's zone first among equals.
 
-    Calls with an affinity key see the endpoints in the order of a rendezvous hash, so that one key goes to one endpoint, and only
-    the keys of an endpoint that is gone move. Calls without one go round robin. No endpoint is left out, so a wrong judgement
-    never fails a call that has nowhere better to go.
+    Calls with an affinity key see the endpoints in the order of a rendezvous hash, so that one key
+    goes to one endpoint, and only the keys of an endpoint that is gone move. Calls without one go
+    round robin. No endpoint is left out, so a wrong judgement never fails a call that has nowhere
+    better to go.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint], *, down_s: float, zone: str = "") -> None:

@@ -11,7 +11,10 @@ from aquifer_rpc.errors import RESPONSE_LIMIT
 async def in_halves_if_too_large[Query, Answer](
     ask: Callable[[Sequence[Query]], Awaitable[list[Answer]]], queries: Sequence[Query]
 ) -> list[Answer]:
-    """Returns one answer per query in order, halving the queries while a response is too large. `ask` must change nothing, as it is repeated."""
+    """Returns one answer per query in order, halving the queries while a response is too large.
+
+    `ask` must change nothing, as it is repeated.
+    """
     try:
         return await ask(queries)
     except AquiferError as error:

@@ -28,7 +28,9 @@ class ClusterIdentity:
     """
 
     def __init__(self, *, as_read_replica: bool = False, zone: str = "") -> None:
-        """`as_read_replica` makes this the identity of a source cluster, whose services are asked to treat the caller as a read replica."""
+        """`as_read_replica` makes this the identity of a source cluster, whose services are asked
+        to treat the caller as a read replica.
+        """
         self.text = ""
         self.peers = Peers(zone)
         self.role_headers = ((READ_REPLICA_HEADER, "true"),) if as_read_replica else ()
@@ -50,7 +52,10 @@ class ClusterIdentity:
         return self._refusal if time.monotonic() - self._refused_s < _REFUSAL_S else ""
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """Returns the headers for a request. A rebuild sends none, because it changes the identity; the owner record guards it instead."""
+        """Returns the headers for a request.
+
+        A rebuild sends none, because it changes the identity; the owner record guards it instead.
+        """
         return ((IDENTITY_HEADER, self.text),) if self.text and not is_recovering() else ()
 
     def learn(self, text: str) -> None:

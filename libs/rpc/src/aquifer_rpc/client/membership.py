@@ -17,7 +17,11 @@ class Membership:
     is_source: bool = False
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """Returns the headers for a request. The own metadata service gets a position, not the identity, to tell a rollback from a rebuild."""
+        """Returns the headers for a request.
+
+        The own metadata service gets a position, not the identity, to tell a rollback from a
+        rebuild.
+        """
         role = self.identity.role_headers if self.identity else ()
         holder = self.witness if self.is_source else self.identity
         return (*role, *holder.headers()) if holder else role

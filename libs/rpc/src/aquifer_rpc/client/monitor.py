@@ -1,7 +1,9 @@
-"""Probes a channel's replicas in the background, and takes calls away from those that would hold them.
+"""Probes a channel's replicas in the background, and takes calls away from those that would hold
+them.
 
-gRPC's own means do not suffice. Its keepalive cannot be faster than a server permits, and is answered by a process that has lost
-its back end. Its health checking belongs to balancers that know neither affinity nor zones, and leaves calls in flight alone.
+gRPC's own means do not suffice. Its keepalive cannot be faster than a server permits, and is
+answered by a process that has lost its back end. Its health checking belongs to balancers that know
+neither affinity nor zones, and leaves calls in flight alone.
 """
 
 import asyncio
@@ -38,9 +40,9 @@ _PROBE_DEADLINE_S: Final = 600.0
 class Monitor:
     """Keeps the health of a channel's endpoints current, from the first call until `close`.
 
-    Replicas that have rivals are probed every three seconds, and every second while they keep a call waiting or are avoided. A sole
-    replica is probed only while a call has been open for long, or after a failure, so a channel to one costs nothing while it is
-    idle or its calls are short.
+    Replicas that have rivals are probed every three seconds, and every second while they keep a
+    call waiting or are avoided. A sole replica is probed only while a call has been open for long,
+    or after a failure, so a channel to one costs nothing while it is idle or its calls are short.
     """
 
     def __init__(
@@ -51,7 +53,9 @@ class Monitor:
         *,
         patience_s: float,
     ) -> None:
-        """`reconnect` opens a connection that no other channel shares, and `patience_s` is the time to answer a probe."""
+        """`reconnect` opens a connection that no other channel shares, and `patience_s` is the time
+        to answer a probe.
+        """
         self.resolver = resolver
         self._endpoints = resolver.endpoints
         self._peers = peers
@@ -70,7 +74,10 @@ class Monitor:
         self._schedule()
 
     async def prepare(self, remaining_s: float | None) -> None:
-        """Looks names up if that is due. A channel's first calls also wait for its first probes, for half their time at most."""
+        """Looks names up if that is due.
+
+        A channel's first calls also wait for its first probes, for half their time at most.
+        """
         await self.resolver.refresh(remaining_s)
         if self._first_probes_until_s is None:
             self._first_probes_until_s = -inf
@@ -163,7 +170,8 @@ class Monitor:
     ) -> None:
         """Waits for the rest of the patience, and beyond it while responses arrive or bytes move.
 
-        Meanwhile it repeats the probe. A server that hears nothing sends a ping, which would time out behind its own data.
+        Meanwhile it repeats the probe. A server that hears nothing sends a ping, which would time
+        out behind its own data.
         """
         traffic, repeats = Traffic(endpoint.target), []
         left_s = 0.0 if was_silent else patience_s - _TICK_S
@@ -188,7 +196,9 @@ class Monitor:
     async def _try_new_connection(
         self, endpoint: Endpoint, asked: asyncio.Task[Probed], patience_s: float
     ) -> None:
-        """Replaces the endpoint's connection if only a new one is answered, as when a firewall has forgotten the old one."""
+        """Replaces the endpoint's connection if only a new one is answered, as when a firewall has
+        forgotten the old one.
+        """
         spare = self._reconnect(endpoint.target, endpoint.authority)
         again = self._probe(endpoint, spare)
         try:
@@ -230,7 +240,9 @@ class Monitor:
         self._draw_consequences()
 
     def _draw_consequences(self) -> None:
-        """Takes calls away from silent and troubled replicas if another serves, and tells `Peers` what is out of reach."""
+        """Takes calls away from silent and troubled replicas if another serves, and tells `Peers`
+        what is out of reach.
+        """
         if self._endpoints.best_health <= Health.DOUBTFUL:
             for endpoint in self.resolver.in_use():
                 if endpoint.holds_calls and not self._shares_stall(endpoint):
@@ -244,7 +256,10 @@ class Monitor:
             self._peers.forget(self)
 
     def _shares_stall(self, endpoint: Endpoint) -> bool:
-        """Whether writes were overdue on another replica too. The store is then slow, and an idle replica only seems better."""
+        """Whether writes were overdue on another replica too.
+
+        The store is then slow, and an idle replica only seems better.
+        """
         since_s = time.monotonic() - _SLOW_FOR_S
         stalled = (other for other in self._endpoints if other.stalled_s > since_s)
         return endpoint.cause == SLOW_WRITES and any(other is not endpoint for other in stalled)
@@ -264,7 +279,10 @@ def _is_answered(task: asyncio.Task[Probed]) -> bool:
 
 
 async def _wait(limit_s: float, *tasks: asyncio.Task[Probed]) -> None:
-    """Waits for any of the tasks. It counts steps instead of time, so that a pause of this process is not blamed on its peer."""
+    """Waits for any of the tasks.
+
+    It counts steps instead of time, so that a pause of this process is not blamed on its peer.
+    """
     steps = ceil(2 * limit_s / _TICK_S)
     for _ in range(steps):
         if any(task.done() for task in tasks):

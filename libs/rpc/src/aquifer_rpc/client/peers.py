@@ -24,10 +24,12 @@ class UnreachablePeer(NamedTuple):
 class Peers:
     """Collects the replicas that the channels of a process cannot reach.
 
-    An entry ends when the replica answers, leaves its DNS name or loses its channel, so there is at most one for each endpoint.
+    An entry ends when the replica answers, leaves its DNS name or loses its channel, so there is at
+    most one for each endpoint.
 
     Attributes:
-        zone: The zone of this process, whose replicas its channels prefer. It is empty if it is not known.
+        zone: The zone of this process, whose replicas its channels prefer. It is empty if it is not
+            known.
     """
 
     def __init__(self, zone: str = "") -> None:
@@ -36,7 +38,9 @@ class Peers:
         self._unusable: dict[object, str] = {}
 
     def unreachable(self, min_s: float = 0.0) -> list[UnreachablePeer]:
-        """Returns each replica that has been unreachable for at least `min_s`, in the order of services and addresses."""
+        """Returns each replica that has been unreachable for at least `min_s`, in the order of
+        services and addresses.
+        """
         latest_s = time.monotonic() - min_s
         oldest: dict[tuple[str, str], UnreachablePeer] = {}
         for peer in self._unreachable.values():

@@ -36,10 +36,11 @@ class _Name:
 
 
 class Resolver:
-    """Makes each address of a name an endpoint, so that calls are spread and affinity holds per replica.
+    """Makes each address of a name an endpoint, so that calls are spread and affinity holds per
+    replica.
 
-    A name that has never had several addresses is left to gRPC, which may reach it through a proxy. Calls and the `Monitor` trigger
-    the lookups. A failed lookup keeps the last addresses.
+    A name that has never had several addresses is left to gRPC, which may reach it through a proxy.
+    Calls and the `Monitor` trigger the lookups. A failed lookup keeps the last addresses.
     """
 
     def __init__(
@@ -155,7 +156,10 @@ def authority_of(target: str) -> str | None:
 
 
 async def replicas_of(target: str, settings: GrpcClientSettings | None = None) -> list[str]:
-    """Returns the addresses of a name that has several. Any other target, also a name that does not resolve, stands for itself."""
+    """Returns the addresses of a name that has several.
+
+    Any other target, also a name that does not resolve, stands for itself.
+    """
     settings = settings or GrpcClientSettings()
     if settings.round_robin and (name := _parse(target)):
         with suppress(OSError, ValueError):

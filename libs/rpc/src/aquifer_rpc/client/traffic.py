@@ -1,7 +1,7 @@
 """Asks the kernel whether bytes move on this process's connections to an address.
 
-gRPC shows only whole messages, and one of those can take many seconds on a narrow link. Only Linux has the counters. Elsewhere,
-and through an HTTP proxy, nothing seems to move.
+gRPC shows only whole messages, and one of those can take many seconds on a narrow link. Only Linux
+has the counters. Elsewhere, and through an HTTP proxy, nothing seems to move.
 """
 
 import asyncio
@@ -36,7 +36,10 @@ class _Counters(NamedTuple):
     resent_bytes: int
 
     def has_moved_since(self, before: _Counters) -> bool:
-        """Whether data has arrived, or a backlog has shrunk without ending. The kernel of a frozen peer takes small requests at once."""
+        """Whether data has arrived, or a backlog has shrunk without ending.
+
+        The kernel of a frozen peer takes small requests at once.
+        """
         written_bytes = before.sent_bytes - before.resent_bytes + before.unsent_bytes
         is_draining = before.acknowledged_bytes < self.acknowledged_bytes < written_bytes
         return is_draining or self.received_bytes - before.received_bytes >= _MIN_RECEIVED_BYTES
@@ -47,7 +50,10 @@ class _Counters(NamedTuple):
 
 
 class Traffic:
-    """The connections to one address while a probe waits there. Run `find` once, and call `is_moving` at short intervals."""
+    """The connections to one address while a probe waits there.
+
+    Run `find` once, and call `is_moving` at short intervals.
+    """
 
     def __init__(self, target: str) -> None:
         host, _, self._port = target.rpartition(":")
@@ -84,7 +90,10 @@ class Traffic:
         return has_moved and not any(counters.is_unanswered(within_s) for counters in still)
 
     def _read(self, descriptor: int) -> _Counters | None:
-        """Returns None unless the descriptor is a TCP connection to the address. It is only borrowed, and may be closed at any time."""
+        """Returns None unless the descriptor is a TCP connection to the address.
+
+        It is only borrowed, and may be closed at any time.
+        """
         with suppress(OSError, struct.error):
             # With this flag, Python leaves the socket's mode alone. The family only sizes a buffer.
             kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK

@@ -1,4 +1,6 @@
-"""Remembers the newest position of the metadata database and sends it with every request, so that lost commits are noticed."""
+"""Remembers the newest position of the metadata database and sends it with every request, so that
+lost commits are noticed.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -29,8 +31,8 @@ _FLUSH_INTERVAL_S: Final = 1.0
 class DatabaseWitness:
     """A process's newest database position, kept in files so that it outlives the process.
 
-    A position is written before the response that brought it is returned, and flushed within a second. A disk that fails or hangs
-    does not stop the calls.
+    A position is written before the response that brought it is returned, and flushed within a
+    second. A disk that fails or hangs does not stop the calls.
     """
 
     def __init__(

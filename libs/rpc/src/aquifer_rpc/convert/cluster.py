@@ -217,7 +217,10 @@ def topic_from_pb(message: pb.Topic) -> TopicInfo:
 def update_from_pb(
     message: pb.WatchClusterMetadataResponse, topics: Sequence[TopicInfo] | None = None
 ) -> ClusterUpdate:
-    """A message of the watch; a heartbeat is an empty delta. `topics` are the message's, if they are converted already."""
+    """A message of the watch; a heartbeat is an empty delta.
+
+    `topics` are the message's, if they are converted already.
+    """
     is_snapshot = message.HasField("snapshot")
     content = message.snapshot if is_snapshot else message.delta
     converted = map(topic_from_pb, content.topics) if topics is None else topics

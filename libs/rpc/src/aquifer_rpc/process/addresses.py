@@ -44,7 +44,9 @@ async def own_addresses(listen: str) -> tuple[str, ...]:
 
 
 def _interfaces() -> Iterator[str]:
-    """Yields the IPv4 address of each interface, because many machines resolve their own name to the loopback. See netdevice(7)."""
+    """Yields the IPv4 address of each interface, because many machines resolve their own name to
+    the loopback. See netdevice(7).
+    """
     if sys.platform != "linux":
         return
     with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as handle:

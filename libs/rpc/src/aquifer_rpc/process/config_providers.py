@@ -27,7 +27,10 @@ def is_provider_key(key: str) -> bool:
 
 
 class ConfigProviders:
-    """The providers that some properties declare. Kafka keeps a placeholder that has no value as text; here that is an error."""
+    """The providers that some properties declare.
+
+    Kafka keeps a placeholder that has no value as text; here that is an error.
+    """
 
     def __init__(self, properties: Mapping[str, str]) -> None:
         self._aliases = {alias.strip() for alias in properties.get(_PROVIDERS, "").split(",")}
@@ -47,8 +50,10 @@ class ConfigProviders:
                 # The rest is not quoted, because it may be part of a password.
                 raise refused(
                     key,
-                    f"{key} has a placeholder ${{{alias}:...}}, but no such config provider is declared; add {alias} to"
-                    f" {_PROVIDERS} and set {_PROVIDERS}.{alias}.class={_USUAL_CLASSES.get(alias, 'CLASS')}, or write the value",
+                    f"{key} has a placeholder ${{{alias}:...}}, but no such config provider is "
+                    f"declared; add {alias} to {_PROVIDERS} and set "
+                    f"{_PROVIDERS}.{alias}.class={_USUAL_CLASSES.get(alias, 'CLASS')}, or write "
+                    "the value",
                 )
             try:
                 return self._look_up(key, alias, class_name, path, name).rstrip("\r\n")

@@ -1,6 +1,7 @@
 """Tunes Python's garbage collector to skip long-lived objects.
 
-Only a service without large buffers should raise the threshold of the young generation, because one cycle can hold megabytes.
+Only a service without large buffers should raise the threshold of the young generation, because one
+cycle can hold megabytes.
 """
 
 import asyncio
@@ -15,7 +16,10 @@ _BURST_OBJECTS: Final = 200_000
 
 @contextmanager
 def loading() -> Iterator[None]:
-    """Pauses collection during a program's imports, which leave next to no garbage. It would take a third of their time."""
+    """Pauses collection during a program's imports, which leave next to no garbage.
+
+    It would take a third of their time.
+    """
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -47,8 +51,9 @@ def collect_less_often() -> None:
 def collecting_at_intervals(interval_s: float = 1.0) -> Iterator[None]:
     """Allows one collection per interval, unless objects pile up. Enter it on the event loop.
 
-    For processes whose requests have thousands of objects and large buffers. With the default thresholds, scanning those in flight took a
-    quarter of a busy broker's CPU time. A higher threshold alone would let cycles keep their buffers for any length of time.
+    For processes whose requests have thousands of objects and large buffers. With the default
+    thresholds, scanning those in flight took a quarter of a busy broker's CPU time. A higher
+    threshold alone would let cycles keep their buffers for any length of time.
     """
     loop, usual = asyncio.get_running_loop(), gc.get_threshold()
     timer: asyncio.TimerHandle

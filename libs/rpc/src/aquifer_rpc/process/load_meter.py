@@ -33,8 +33,9 @@ class LoadMeter:
     """Samples the loop while the context is open, and exports the result.
 
     Attributes:
-        busy: The share of the last 15 s in which the loop had work. That is its thread's share of a core or, if higher, the share in
-            which timers were late or requests waited to start. So a process that gets only half a core counts as busy when it uses that up.
+        busy: The share of the last 15 s in which the loop had work. That is its thread's share of a
+            core or, if higher, the share in which timers were late or requests waited to start. So
+            a process that gets only half a core counts as busy when it uses that up.
         delay_s: The 90th percentile of the timers' delay.
     """
 

@@ -38,7 +38,9 @@ def end_when_silent(
 
 
 class FailedAddresses:
-    """Remembers failed attempts to connect, so that one silent address does not delay every connection. It is thread-safe."""
+    """Remembers failed attempts to connect, so that one silent address does not delay every
+    connection. It is thread-safe.
+    """
 
     def __init__(self, remember_s: float) -> None:
         self._remember_s = remember_s
@@ -54,7 +56,10 @@ class FailedAddresses:
 
     @contextmanager
     def attempt(self, address: object) -> Iterator[None]:
-        """Records a failure of the block. Cancellation counts, because a caller's deadline may be shorter than the attempt's."""
+        """Records a failure of the block.
+
+        Cancellation counts, because a caller's deadline may be shorter than the attempt's.
+        """
         try:
             yield
         except BaseException:

@@ -1,6 +1,8 @@
-"""Tells the WAL files that a rebuild has read from those that have reached the bucket afterwards, as from a lagging replica of it.
+"""Tells the WAL files that a rebuild has read from those that have reached the bucket afterwards,
+as from a lagging replica of it.
 
-A late file may have the only copy of acknowledged records. The store's times cannot identify one, because replication keeps them.
+A late file may have the only copy of acknowledged records. The store's times cannot identify one,
+because replication keeps them.
 """
 
 from bisect import bisect_right
@@ -11,7 +13,10 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 
 
 def read_files(floor: int, files: Iterable[WalFileId]) -> pb.ReadWalFiles:
-    """Describes the files that a rebuild has found above a WAL epoch. A broker numbers its files, so that takes little space."""
+    """Describes the files that a rebuild has found above a WAL epoch.
+
+    A broker numbers its files, so that takes little space.
+    """
     read = pb.ReadWalFiles(floor=floor)
     following = None
     for broker_id, sequence in sorted({(file.broker_id, file.original.sequence) for file in files}):

@@ -16,7 +16,9 @@ def late_segments(
     known_ids: Container[str],
     lineage: Sequence[LeaderEpochEntry],
 ) -> set[str]:
-    """Returns the ids of the late segments. A segment is not late if it alone holds some offsets from before that rebuild.
+    """Returns the ids of the late segments.
+
+    A segment is not late if it alone holds some offsets from before that rebuild.
 
     Args:
         stored: The partition's segments in the store.

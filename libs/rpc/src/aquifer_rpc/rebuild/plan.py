@@ -40,11 +40,15 @@ class Action(StrEnum):
     The same applies to a rewrite's output that cannot be used while its inputs can. Later outputs then outrank it.
     """
     AWAIT = "await"
-    """The segment's data has not arrived, and nothing else has its offsets: record it, so that they are not assigned again."""
+    """The segment's data has not arrived, and nothing else has its offsets: record it, so that they
+    are not assigned again.
+    """
     HOLD = "hold"
     """The segment cannot be used, and nothing else has some of its offsets: leave it in the store."""
     LATE = "late"
-    """The segment arrived after a rebuild gave its offsets to other records: leave it in the store. Expiration would delete it if it were recorded."""
+    """The segment arrived after a rebuild gave its offsets to other records: leave it in the store.
+    Expiration would delete it if it were recorded.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,7 +177,8 @@ def plan_partition(
             # Only offline are all the others known to be stored. One that spans a gap lacks the records there.
             action = Action.RETIRE
         elif row is not None:
-            # Metadata retires a finished segment when its replacement is finished, and a running manager completes its own copies.
+            # Metadata retires a finished segment when its replacement is finished, and a running
+            # manager completes its own copies.
             action = (
                 Action.KNOWN if segment.missing_keys else _action_for_known(row, now_ms, offline)
             )
@@ -195,7 +200,10 @@ def plan_partition(
 
 
 class _Covering:
-    """The segments that will be served, for questions in the order of start offsets. Each looks only at those that overlap its start."""
+    """The segments that will be served, for questions in the order of start offsets.
+
+    Each looks only at those that overlap its start.
+    """
 
     def __init__(self, known: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> None:
         self._later = deque(sorted(known, key=lambda segment: segment.start_offset))
@@ -245,9 +253,11 @@ def _action_for_known(
 
 
 def _copied_again(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> set[str]:
-    """Returns the ids of the segments whose offsets were all copied again later, in the same leader epochs.
+    """Returns the ids of the segments whose offsets were all copied again later, in the same leader
+    epochs.
 
-    A conversion replaces a former leader's segments in this way, because they may have a value whose tombstone the leader has dropped.
+    A conversion replaces a former leader's segments in this way, because they may have a value
+    whose tombstone the leader has dropped.
     """
     later: defaultdict[int, Sequence[range]] = defaultdict(list)
     covered = set()

@@ -1,4 +1,6 @@
-"""Chooses the segments that make a partition's log, from a store in which any write or deletion may not have arrived."""
+"""Chooses the segments that make a partition's log, from a store in which any write or deletion may
+not have arrived.
+"""
 
 from collections.abc import Iterable, Sequence
 from collections.abc import Set as AbstractSet
@@ -37,7 +39,10 @@ def choose_segments(
     *,
     offline: bool,
 ) -> Choice:
-    """Chooses a partition's segments. A segment replaces others only if its data is stored, and none that could return an erased key is used.
+    """Chooses a partition's segments.
+
+    A segment replaces others only if its data is stored, and none that could return an erased key
+    is used.
 
     Args:
         stored: The partition's segments in the store.
@@ -76,7 +81,9 @@ def _newest(segments: _Segments) -> _Segments:
 
 
 def _sole_holders(incomplete: _Segments, taken: _Segments) -> _Segments:
-    """Chooses incomplete segments that overlap neither `taken` nor each other, preferring later generations and longer segments."""
+    """Chooses incomplete segments that overlap neither `taken` nor each other, preferring later
+    generations and longer segments.
+    """
     chosen: _Segments = {}
     for name, segment in sorted(
         incomplete.items(), key=lambda item: (-item[1].generation, -len(_offsets(item[1])), item[0])
@@ -89,9 +96,11 @@ def _sole_holders(incomplete: _Segments, taken: _Segments) -> _Segments:
 def _passed_by_compaction(
     new: _Segments, candidates: _Segments, accepted: Sequence[range], *, offline: bool
 ) -> set[str]:
-    """Returns the new segments in accepted gaps that compaction has passed, since they may have a key that was erased meanwhile.
+    """Returns the new segments in accepted gaps that compaction has passed, since they may have a
+    key that was erased meanwhile.
 
-    A segment that only reaches into a gap may have been tiered after the loss, so an offline rebuild keeps it.
+    A segment that only reaches into a gap may have been tiered after the loss, so an offline
+    rebuild keeps it.
     """
     if not accepted:
         return set()
@@ -107,9 +116,11 @@ def _passed_by_compaction(
 
 
 def _unsafe(log: _Segments, spare: _Segments, served: set[str], everything: _Segments) -> set[str]:
-    """Segments to take out of a log in which a value may have outlived its tombstone; none if it is consistent.
+    """Segments to take out of a log in which a value may have outlived its tombstone; none if it is
+    consistent.
 
-    The segments that lack the tombstone are taken out if earlier generations can replace them; otherwise the one with the value is.
+    The segments that lack the tombstone are taken out if earlier generations can replace them;
+    otherwise the one with the value is.
     """
     erasing = {
         name: segment

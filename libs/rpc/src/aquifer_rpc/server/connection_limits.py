@@ -7,7 +7,10 @@ from aquifer_rpc.settings import GrpcServerSettings
 
 
 def connection_options(settings: GrpcServerSettings) -> list[tuple[str, int]]:
-    """Returns the server options that limit connections. These count from accept, and leave half of the descriptors for other work."""
+    """Returns the server options that limit connections.
+
+    These count from accept, and leave half of the descriptors for other work.
+    """
     # gRPC counts each address by itself.
     addresses = 2 if settings.plaintext_listen else 1
     connections = min(settings.max_connections, open_files_limit() // 2 // addresses)

@@ -34,7 +34,9 @@ class GuardedCall:
 
 
 class CallGuard(Protocol):
-    """A check around an RPC, which may refuse the call before its handler runs, or withhold what the handler produced."""
+    """A check around an RPC, which may refuse the call before its handler runs, or withhold what
+    the handler produced.
+    """
 
     async def unary[T](self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
         """Returns the response of `handle`."""

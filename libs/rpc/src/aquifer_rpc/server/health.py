@@ -65,11 +65,13 @@ class _Servicer(health.aio.HealthServicer):
 
 
 class Readiness:
-    """The health status: SERVING while every probe succeeds; NOT_SERVING at first, after a failure, and permanently once drained.
+    """The health status: SERVING while every probe succeeds; NOT_SERVING at first, after a failure,
+    and permanently once drained.
 
-    The overall status (empty name) and that of every service move together: a service that lacks one dependency is not
-    ready for any of its RPCs. Only the overall status also needs `is_process_ready`. Stalls are reported like probes, but leave
-    the status as it is, since other RPCs still work.
+    The overall status (empty name) and that of every service move together: a service that lacks
+    one dependency is not ready for any of its RPCs. Only the overall status also needs
+    `is_process_ready`. Stalls are reported like probes, but leave the status as it is, since other
+    RPCs still work.
     """
 
     def __init__(

@@ -73,8 +73,10 @@ class GrpcServer:
         Args:
             name: process name for the log.
             zone: the availability zone, which health checks tell callers.
-            probes: dependency name -> raises when the dependency is not usable; without any the server is ready at once.
-            stalls: by name, what no probe would notice. They are reported, and the server stays ready.
+            probes: dependency name -> raises when the dependency is not usable; without any the
+                server is ready at once.
+            stalls: by name, what no probe would notice. They are reported, and the server stays
+                ready.
             endless_methods: full names
                 ("/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition") of watch streams;
                 only these run without a deadline.
@@ -83,11 +85,12 @@ class GrpcServer:
             before_draining: runs first when the server stops, while RPCs are still served.
             is_process_ready: whether the rest of the process is ready. It decides only the overall
                 health status, not that of the services. Every health check calls it.
-            max_waiting_calls: a burst of so many calls waits to be accepted. By default gRPC cancels calls
-                of any method once a thousand wait.
+            max_waiting_calls: a burst of so many calls waits to be accepted. By default gRPC
+                cancels calls of any method once a thousand wait.
 
         Raises:
-            InvalidConfigurationError: a security setting cannot take effect, or a port would be exposed.
+            InvalidConfigurationError: a security setting cannot take effect, or a port would be
+                exposed.
         """
         check_protection(settings)
         self.port = 0
@@ -202,7 +205,10 @@ class GrpcServer:
         self._ended.set()
 
     async def run_until_signal(self) -> None:
-        """Serves until SIGTERM, SIGINT or `fail`, then drains and stops. Starts the server when it is not started yet."""
+        """Serves until SIGTERM, SIGINT or `fail`, then drains and stops.
+
+        Starts the server when it is not started yet.
+        """
         if self._server is None:
             async with self:
                 await _until_signal(self._ended)
@@ -278,7 +284,10 @@ def _add_port(
 
 
 async def _until_signal(ended: asyncio.Event) -> None:
-    """Waits for an event, which SIGTERM and SIGINT set. It restores the handlers, so that a second signal has its usual effect."""
+    """Waits for an event, which SIGTERM and SIGINT set.
+
+    It restores the handlers, so that a second signal has its usual effect.
+    """
     loop = asyncio.get_running_loop()
 
     def note(number: signal.Signals) -> None:

@@ -24,10 +24,12 @@ _SPACING_SHARE: Final = 0.4
 class OverlappingProbe:
     """The probe of a dependency that can be slow or busy, and still work.
 
-    Several of its calls may run at once, and a late answer counts. So neither one stalled connection nor a long latency is an outage.
+    Several of its calls may run at once, and a late answer counts. So neither one stalled
+    connection nor a long latency is an outage.
 
     Attributes:
-        last_answer_s: When the dependency last answered any request, by `time.monotonic`. The probe may be queued behind those.
+        last_answer_s: When the dependency last answered any request, by `time.monotonic`. The probe
+            may be queued behind those.
     """
 
     probe: Probe
@@ -99,7 +101,10 @@ class Prober:
         return Verdict()
 
     def _answer(self) -> Verdict | None:
-        """Takes the calls that have ended, and returns the newest answer. A failure that began before the last success is stale."""
+        """Takes the calls that have ended, and returns the newest answer.
+
+        A failure that began before the last success is stale.
+        """
         newest = None
         for task in [task for task in self._started_s if task.done()]:
             started_s = self._started_s.pop(task)

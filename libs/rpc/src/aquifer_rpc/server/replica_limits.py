@@ -21,7 +21,8 @@ _MAX_WAIT_S: Final = 1.0
 _PAUSE_MS: Final = 500
 # A read that is shorter than its reservation ends the wait of the next one early.
 _RECHECK_S: Final = 0.02
-# Not `retry_after_ms`, with which the RPC client would repeat the call out of turn, and at a process that has not cached the segment.
+# Not `retry_after_ms`, with which the RPC client would repeat the call out of turn, and at a
+# process that has not cached the segment.
 _PAUSE_KEY: Final = "replicaPauseMs"
 
 Sending = Callable[[Any], Awaitable[None]]
@@ -43,8 +44,9 @@ def replica_pause_s(error: BaseException | None) -> float | None:
 class ReadReplicaLimits:
     """One share of a server for all read replicas together.
 
-    A read of records waits for the rate before it begins, and is then sent at full speed, so the limit never breaks one off.
-    Other streams are small, and readers depend on them. They count towards the rate, but do not wait for records.
+    A read of records waits for the rate before it begins, and is then sent at full speed, so the
+    limit never breaks one off. Other streams are small, and readers depend on them. They count
+    towards the rate, but do not wait for records.
     """
 
     def __init__(

@@ -37,7 +37,9 @@ _EVENT: Final = re.compile(
     r"(Accept|Activate|Alter|Copy|Create|Delete|Discard|Elect|Empty|Forget|Pause|Reassign"
     r"|Register|Remove|Reset|Restore|Resume|Rewrap|Roll|Run|Stop|Unregister)[A-Z]"
 )
-"""The RPCs whose success is logged at level info. Heartbeats, polls, reads and the steps of diskless writes would flood the log."""
+"""The RPCs whose success is logged at level info. Heartbeats, polls, reads and the steps of
+diskless writes would flood the log.
+"""
 _LEVELS: Final = {
     StatusCode.INTERNAL: logging.ERROR,
     StatusCode.UNKNOWN: logging.ERROR,
@@ -127,8 +129,8 @@ class RpcRecord:
 
         Raises:
             grpc.aio.AbortError: always, once the status is sent.
-            asyncio.CancelledError: no status can be sent, since a message still waits for a consumer that does not read; gRPC
-                then resets the RPC.
+            asyncio.CancelledError: no status can be sent, since a message still waits for a
+                consumer that does not read; gRPC then resets the RPC.
         """
         status = to_status(error, self.request_id)
         self._error = error

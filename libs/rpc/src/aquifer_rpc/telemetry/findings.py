@@ -15,7 +15,10 @@ _GAUGES: Final[weakref.WeakSet[FindingsGauge]] = weakref.WeakSet()
 
 
 class FindingsGauge:
-    """Reports the number of findings by kind while it exists. A kind that has occurred stays at 0, so that its alert ends at once."""
+    """Reports the number of findings by kind while it exists.
+
+    A kind that has occurred stays at 0, so that its alert ends at once.
+    """
 
     def __init__(self) -> None:
         self.counts = {(FindingCode.OFFSETS_MISSING.value, Severity.ERROR): 0}

@@ -1,4 +1,7 @@
-"""Gauges of Apache Kafka's tiering. They come from the stored reports, so brokers need no telemetry, and may all be down."""
+"""Gauges of Apache Kafka's tiering.
+
+They come from the stored reports, so brokers need no telemetry, and may all be down.
+"""
 
 import asyncio
 import weakref

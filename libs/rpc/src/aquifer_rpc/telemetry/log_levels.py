@@ -25,7 +25,9 @@ class Threshold:
 
 
 class LogLevels:
-    """The level of each logger, as a number of `logging`. A logger without its own has that of its nearest parent, or of `ROOT`.
+    """The level of each logger, as a number of `logging`.
+
+    A logger without its own has that of its nearest parent, or of `ROOT`.
 
     Libraries have no loggers here. They follow `ROOT`, but never below `LIBRARY_FLOOR`.
     """

@@ -1,6 +1,7 @@
 """Counters that are split by a name which users choose, and whose series end.
 
-A counter of the SDK exports each series until the process ends. These keep their own totals, and the SDK only observes them.
+A counter of the SDK exports each series until the process ends. These keep their own totals, and
+the SDK only observes them.
 """
 
 import time
@@ -31,7 +32,10 @@ class _Series:
 
 
 class NamedCounter:
-    """A counter whose first attribute has at most `max_series` values at a time. The exporter's thread only removes idle series."""
+    """A counter whose first attribute has at most `max_series` values at a time.
+
+    The exporter's thread only removes idle series.
+    """
 
     def __init__(
         self,

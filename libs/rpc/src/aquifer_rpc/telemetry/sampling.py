@@ -1,10 +1,11 @@
 """Decides which spans are exported, so that an idle process sends almost none.
 
-A span is *routine* if it would start a trace that says only "still running": a health check, a span with the attribute
-`aquifer.routine`, or a call that background work makes outside any span. Routine spans are exported only if they fail.
+A span is *routine* if it would start a trace that says only "still running": a health check, a span
+with the attribute `aquifer.routine`, or a call that background work makes outside any span. Routine
+spans are exported only if they fail.
 
-Background work is whatever runs in a `contextvars.Context` of its own, as every `SupervisedLoop` does. It starts a trace
-by opening a span of its own when it finds something to do.
+Background work is whatever runs in a `contextvars.Context` of its own, as every `SupervisedLoop`
+does. It starts a trace by opening a span of its own when it finds something to do.
 """
 
 from collections.abc import Sequence
@@ -32,7 +33,10 @@ _PARENT_BASED: Final = "parentbased_"
 
 
 def foreground() -> AbstractContextManager[None]:
-    """Marks calls made in the block, and by tasks that it starts, as not routine. A process's main task runs in such a block."""
+    """Marks calls made in the block, and by tasks that it starts, as not routine.
+
+    A process's main task runs in such a block.
+    """
     return set_within(_IS_FOREGROUND, True)
 
 

@@ -470,7 +470,10 @@ REMOTE_READ_SPAN: Final = Span(
 )
 DISKLESS_READ_SPAN: Final = Span(
     "diskless/read",
-    doc="A broker downloads a range of a WAL file. The records are those of the first read that waits for it, if any does.",
+    doc=(
+        "A broker downloads a range of a WAL file. The records are those of the first read that "
+        "waits for it, if any does."
+    ),
     attributes=(*_RECORDS, WAL_FILE),
 )
 DISKLESS_PRODUCE_SPAN: Final = Span(
@@ -544,7 +547,10 @@ DISKLESS_READ_ERRORS: Final = counter(
 DISKLESS_BUFFER_BYTES: Final = gauge(
     "aquifer.diskless.buffer.bytes",
     unit="By",
-    doc="Used part of the WAL buffers. Leader-based and coordinated topics each have one of `diskless.wal.buffer.bytes`.",
+    doc=(
+        "Used part of the WAL buffers. Leader-based and coordinated topics each have one of "
+        "`diskless.wal.buffer.bytes`."
+    ),
 )
 DISKLESS_CACHE_BYTES: Final = gauge(
     "aquifer.diskless.cache.bytes", unit="By", doc="Used part of `diskless.cache.bytes`."
@@ -602,19 +608,29 @@ COORDINATOR_MIRROR_AGE: Final = gauge(
 COORDINATOR_RESULTS: Final = gauge(
     "aquifer.coordinator.remembered_results",
     unit="By",
-    doc="Memory of the results that a coordinator keeps for resends, in the shard that has most. Batches are refused above 256 MiB.",
+    doc=(
+        "Memory of the results that a coordinator keeps for resends, in the shard that has most. "
+        "Batches are refused above 256 MiB."
+    ),
 )
 FINDING_CODE: Final = Attribute("aquifer.finding.code", doc="See [findings](findings.md).")
 FINDING_SEVERITY: Final = Attribute("aquifer.finding.severity", doc="`error` or `warning`.")
 PROCESS_BUSY: Final = gauge(
     "aquifer.process.busy",
     unit="1",
-    doc="Share of the last 15 s in which the process's event loop had work. At 1 the process is saturated, even if it gets less than a core.",
+    doc=(
+        "Share of the last 15 s in which the process's event loop had work. At 1 the process is "
+        "saturated, even if it gets less than a core."
+    ),
 )
 HEALTH_FINDINGS: Final = gauge(
     "aquifer.health.findings",
     unit="{finding}",
-    doc="Findings in the whole cluster. Every manager reports those of its audit, every metadata replica those of replicas, Apache Kafka's brokers and links, and every console all those of `aquifer status`.",
+    doc=(
+        "Findings in the whole cluster. Every manager reports those of its audit, every metadata "
+        "replica those of replicas, Apache Kafka's brokers and links, and every console all those "
+        "of `aquifer status`."
+    ),
     attributes=(FINDING_CODE, FINDING_SEVERITY),
 )
 LINK: Final = Attribute("aquifer.link", doc="Name of a link.")
@@ -627,7 +643,10 @@ LINK_LAG: Final = gauge(
 LINK_BEHIND: Final = gauge(
     "aquifer.link.behind",
     unit="s",
-    doc="Age of the newest state of the source that all topics of a link have whole. It also grows while the source or the managers are down.",
+    doc=(
+        "Age of the newest state of the source that all topics of a link have whole. It also "
+        "grows while the source or the managers are down."
+    ),
     attributes=(LINK,),
 )
 KAFKA_CLUSTER: Final = Attribute("aquifer.kafka.cluster", doc="Id of an Apache Kafka cluster.")
@@ -652,7 +671,10 @@ KAFKA_TASKS_FAILING: Final = gauge(
 UNSERVED_SHARDS: Final = gauge(
     "aquifer.cluster.shards.unserved",
     unit="{shard}",
-    doc="Shards with partitions whose coordinator is missing or reports a problem. Every metadata replica reports the cluster's total.",
+    doc=(
+        "Shards with partitions whose coordinator is missing or reports a problem. Every metadata "
+        "replica reports the cluster's total."
+    ),
 )
 REPLICATION_BYTES: Final = counter(
     "aquifer.replication.bytes",
@@ -692,7 +714,10 @@ OFFLINE_PARTITIONS: Final = gauge(
 UNDER_REPLICATED_PARTITIONS: Final = gauge(
     "aquifer.cluster.partitions.under_replicated",
     unit="{partition}",
-    doc="Partitions with fewer in-sync replicas than their replication factor. Every metadata replica reports the cluster's total.",
+    doc=(
+        "Partitions with fewer in-sync replicas than their replication factor. Every metadata "
+        "replica reports the cluster's total."
+    ),
 )
 TRANSACTIONS_COMMITTED: Final = counter(
     "aquifer.transactions.committed",
@@ -727,7 +752,10 @@ KAFKA_CONNECTIONS: Final = gauge(
 KAFKA_LISTENER: Final = Attribute("aquifer.kafka.listener", doc="Name of a Kafka listener.")
 CONNECTION_LIMIT: Final = Attribute(
     "aquifer.kafka.connection_limit",
-    doc="`max.connections`, `listener.max.connections`, `max.connections.per.ip`, `open files` or `logins in progress`.",
+    doc=(
+        "`max.connections`, `listener.max.connections`, `max.connections.per.ip`, `open files` or "
+        "`logins in progress`."
+    ),
 )
 KAFKA_CONNECTIONS_REFUSED: Final = counter(
     "aquifer.kafka.connections.refused",
@@ -755,7 +783,10 @@ JWKS_READS: Final = counter(
 WAL_FILES: Final = gauge(
     "aquifer.wal.files",
     unit="{file}",
-    doc="WAL files that are recorded or, for coordinated topics, were listed. Every manager reports the cluster's total.",
+    doc=(
+        "WAL files that are recorded or, for coordinated topics, were listed. Every manager "
+        "reports the cluster's total."
+    ),
 )
 WAL_BYTES: Final = gauge("aquifer.wal.bytes", unit="By", doc="Size of the WAL files.")
 WAL_OLDEST_AGE: Final = gauge("aquifer.wal.oldest_age", unit="s", doc="Age of the oldest WAL file.")

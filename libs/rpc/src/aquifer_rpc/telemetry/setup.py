@@ -183,7 +183,9 @@ def _meter_provider(
 
 
 def _bounded(action: Callable[[], None], timeout_s: float, what: str) -> None:
-    """Runs a shutdown with a timeout, because the SDK's own may wait for half a minute when the collector is unavailable."""
+    """Runs a shutdown with a timeout, because the SDK's own may wait for half a minute when the
+    collector is unavailable.
+    """
     thread = threading.Thread(target=action, name=f"telemetry-{what}", daemon=True)
     thread.start()
     thread.join(timeout_s)

@@ -1,7 +1,7 @@
 """Combines Aquifer's telemetry settings with the standard `OTEL_*` variables.
 
-An explicit setting wins over a variable, and a variable over a default. As the specification requires, an empty variable counts as
-unset, and an invalid one is logged and ignored.
+An explicit setting wins over a variable, and a variable over a default. As the specification
+requires, an empty variable counts as unset, and an invalid one is logged and ignored.
 """
 
 import os
@@ -69,7 +69,9 @@ def fraction(name: str, default: float) -> float:
 
 
 def setting(settings: TelemetrySettings, field: str, name: str, *, scale: int = 1) -> float:
-    """Return a numeric setting or the variable standing in for it, in the variable's unit (`scale` per unit of the setting)."""
+    """Return a numeric setting or the variable standing in for it, in the variable's unit (`scale`
+    per unit of the setting).
+    """
     own: float = getattr(settings, field) * scale
     return own if field in settings.model_fields_set else number(name, own)
 

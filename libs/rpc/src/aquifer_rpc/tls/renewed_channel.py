@@ -41,7 +41,9 @@ class _Connection:
 
 
 class ReloadingChannel(grpc.aio.Channel):
-    """A channel whose calls begin with the newest certificates. Calls in progress end on the connection on which they began.
+    """A channel whose calls begin with the newest certificates.
+
+    Calls in progress end on the connection on which they began.
 
     The files are checked when a call starts, at most once per interval. A replaced connection is
     closed after its last call.

@@ -12,7 +12,10 @@ _METER: Final = metrics.get_meter("aquifer_coordinator")
 
 
 class Gauges:
-    """The coordinator's gauges. The event loop sets them, because the exporter's thread must not read the shards' state."""
+    """The coordinator's gauges.
+
+    The event loop sets them, because the exporter's thread must not read the shards' state.
+    """
 
     def __init__(self, ownership: Ownership, meter: metrics.Meter = _METER) -> None:
         self._ownership = ownership

@@ -38,7 +38,8 @@ _FAILURE_BACKOFF_S: Final = 30.0
 _PROBLEM_CHARACTERS: Final = 500
 # A move must be planned for longer than a stopped coordinator stays among the candidates.
 _SETTLE_S: Final = 5.0
-# A process whose claims are this far apart may have been too busy to answer brokers, who then need time to take back their votes.
+# A process whose claims are this far apart may have been too busy to answer brokers, who then need
+# time to take back their votes.
 _LATE_CLAIM_S: Final = 2.5
 _RECOUNT_S: Final = 8.0
 # A standby that shares an impediment has reported it too within this time, and is then no candidate.
@@ -261,7 +262,10 @@ class Ownership:
         return asked_s - self._impeded_since_s
 
     async def _withdraw(self) -> None:
-        """Makes this process's last claim. Counted beside its replacement, it would give a small cluster more shards for good."""
+        """Makes this process's last claim.
+
+        Counted beside its replacement, it would give a small cluster more shards for good.
+        """
         if self._now_s() - self._claimed_s < 2 * _CLAIM_S:
             claim = self._make_claim()
             last = claim.shards._replace(wanted=frozenset(), is_last=True)
@@ -345,7 +349,10 @@ class Ownership:
         await term.start()
 
     async def _release(self, term: Term) -> None:
-        """Releases the lease of an ended term. The term is kept until then, so that it is never resumed with fresh state."""
+        """Releases the lease of an ended term.
+
+        The term is kept until then, so that it is never resumed with fresh state.
+        """
         if all(other.is_over for other in self._terms.values()):
             self._keep(None)
         await self._store.require_round(term.lease.shard, term.written_sequence)

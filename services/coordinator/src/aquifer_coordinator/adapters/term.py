@@ -98,7 +98,10 @@ class Term:
             await self._running.enter_async_context(loop)
 
     def end(self) -> None:
-        """Ends the term and fails all requests. Mirroring continues, because a database that went back may lack the last rounds."""
+        """Ends the term and fails all requests.
+
+        Mirroring continues, because a database that went back may lack the last rounds.
+        """
         if not self.is_over:
             self.is_over = True
             self.settled.set()

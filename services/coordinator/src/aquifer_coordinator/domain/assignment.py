@@ -1,4 +1,7 @@
-"""Spreads the shards over the coordinators. Each computes the same plan from the database; only leases make an owner."""
+"""Spreads the shards over the coordinators.
+
+Each computes the same plan from the database; only leases make an owner.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,4 +1,7 @@
-"""Serves journal entries to the brokers that follow coordinated logs. Brokers pull them, so a slow one costs no memory."""
+"""Serves journal entries to the brokers that follow coordinated logs.
+
+Brokers pull them, so a slow one costs no memory.
+"""
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -26,7 +29,8 @@ _RESPONSE_BYTES: Final = 1 << 20
 _LOGS_PER_READ: Final = 256
 _SESSION_S: Final = 60.0
 _PAUSE_S: Final = 2.0
-# Every round may concern every broker, and a response costs as much as several batches. So with many brokers, each gets several rounds at once.
+# Every round may concern every broker, and a response costs as much as several batches. So with
+# many brokers, each gets several rounds at once.
 _UNPACED_SESSIONS: Final = 8
 _SPACING_PER_SESSION_S: Final = 0.005
 _MAX_SPACING_S: Final = 0.25
@@ -46,7 +50,9 @@ class _Session:
 
 
 class Feed:
-    """Tracks one session per following broker. A session advances only when its broker reports positions, so a lost response loses nothing.
+    """Tracks one session per following broker.
+
+    A session advances only when its broker reports positions, so a lost response loses nothing.
 
     Attributes:
         incomplete: Followed logs that lack entries in the database.

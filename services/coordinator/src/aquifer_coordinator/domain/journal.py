@@ -64,14 +64,16 @@ class ShardJournal:
     commit. A written round is *mirrored* to the bucket, and only then *checkpointed*, after which a
     new owner need not replay it.
 
-    A round is *revealed* when its requests get their results and brokers get its entries. If the database is known to survive the loss
-    of its machine, that happens once it has the round. Otherwise the mirror must have the round too, and later rounds are written meanwhile.
+    A round is *revealed* when its requests get their results and brokers get its entries. If the
+    database is known to survive the loss of its machine, that happens once it has the round.
+    Otherwise the mirror must have the round too, and later rounds are written meanwhile.
 
     Nothing is revealed earlier, so no client sees an offset that the next owner would assign again.
     The cost is that every result waits for a commit, and with an unprotected database also for an
     upload. docs/internals/coordinator.md has the rules.
 
-    Supervised loops repeat `write`, `mirror.flush` and `checkpoint`, which each resume where they failed.
+    Supervised loops repeat `write`, `mirror.flush` and `checkpoint`, which each resume where they
+    failed.
 
     Attributes:
         unsaved_bytes: Size of the closed rounds that no checkpoint covers.
@@ -190,7 +192,11 @@ class ShardJournal:
             write.done.set()
 
     async def checkpoint(self) -> None:
-        """Stores the changed logs. Their rounds are mirrored first, because the checkpoint's floor allows WAL files to be deleted."""
+        """Stores the changed logs.
+
+        Their rounds are mirrored first, because the checkpoint's floor allows WAL files to be
+        deleted.
+        """
         async with self._checkpointing:
             sequencer = self._sequencer
             if not sequencer.is_saving:

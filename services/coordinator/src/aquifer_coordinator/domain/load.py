@@ -15,7 +15,10 @@ class _Sample(NamedTuple):
 
 
 class LoadMeter:
-    """Divides the process's CPU time among its shards by their batches, over the last minute. Without batches there is no load."""
+    """Divides the process's CPU time among its shards by their batches, over the last minute.
+
+    Without batches there is no load.
+    """
 
     def __init__(self, now_s: Callable[[], float], cpu_s: Callable[[], float]) -> None:
         self._now_s = now_s

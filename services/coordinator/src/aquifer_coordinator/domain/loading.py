@@ -1,4 +1,6 @@
-"""Loads a shard's logs and their producers from the checkpoint, in steps and independently of the requests that need them."""
+"""Loads a shard's logs and their producers from the checkpoint, in steps and independently of the
+requests that need them.
+"""
 
 import asyncio
 from collections import OrderedDict
@@ -33,7 +35,9 @@ class _Wait:
 
 
 class _Queue:
-    """Reads keys a page at a time, the last wanted first, so that a small request does not wait for an earlier large one."""
+    """Reads keys a page at a time, the last wanted first, so that a small request does not wait for
+    an earlier large one.
+    """
 
     def __init__(
         self,
@@ -66,7 +70,10 @@ class _Queue:
             self._tasks.start(self._run(), self._abandon)
 
     async def read(self, keys: Collection[LogKey], *, is_urgent: bool = True) -> None:
-        """Returns once distinct keys are read, or raises the error of a page. Cancelling it does not stop the reading."""
+        """Returns once distinct keys are read, or raises the error of a page.
+
+        Cancelling it does not stop the reading.
+        """
         if not keys:
             return
         self.want(keys, is_urgent=is_urgent)

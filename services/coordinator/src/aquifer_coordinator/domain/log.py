@@ -54,15 +54,19 @@ class SnapshotBudget:
 
 
 class CoordinatedLog:
-    """A partition's end offset, producer state and recent entries. It is ahead of the journal, so brokers see only `published`.
+    """A partition's end offset, producer state and recent entries.
+
+    It is ahead of the journal, so brokers see only `published`.
 
     Attributes:
         tail_offset: Entries from this offset on are in memory, earlier ones in chunks.
         producers: Empty, and not to be used, unless `has_producers`.
-        has_producers: Whether they are loaded. A large snapshot is loaded only when a producer writes to the log.
+        has_producers: Whether they are loaded. A large snapshot is loaded only when a producer
+            writes to the log.
         stored_bytes: The size of the stored producers, including their outdated entries.
         is_due_whole: The next checkpoint should replace the stored producers.
-        patient_until_ms: Until then a batch may wait for its predecessor, which has waited for the producers too.
+        patient_until_ms: Until then a batch may wait for its predecessor, which has waited for the
+            producers too.
     """
 
     __slots__ = (
@@ -88,7 +92,10 @@ class CoordinatedLog:
     )
 
     def __init__(self, stored: StoredLog, version: int) -> None:
-        """`stored` may have a stub for its producers. Corrupt ones count as not loaded, so that `load_producers` reports them."""
+        """`stored` may have a stub for its producers.
+
+        Corrupt ones count as not loaded, so that `load_producers` reports them.
+        """
         self.key, self.bounds, self.end_offset, snapshot = stored
         omitted_bytes = stub_size(snapshot)
         self.stored_bytes = len(snapshot) if omitted_bytes is None else omitted_bytes
@@ -117,7 +124,9 @@ class CoordinatedLog:
         return self._unapplied is not None
 
     def load_producers(self, snapshot: bytes) -> Iterator[None]:
-        """Loads the stored producers and applies the entries since. It yields between short steps, and changes the log only in the last.
+        """Loads the stored producers and applies the entries since.
+
+        It yields between short steps, and changes the log only in the last.
 
         Raises:
             CorruptIndexError: The snapshot is corrupt.
@@ -137,7 +146,8 @@ class CoordinatedLog:
     def give_up_producers(self) -> None:
         """Lets the log be saved although its producers are corrupt.
 
-        If replayed entries wait for them, the checkpoint replaces them by an invalid snapshot, so that nobody uses them without those.
+        If replayed entries wait for them, the checkpoint replaces them by an invalid snapshot, so
+        that nobody uses them without those.
         """
         self.is_due_whole |= self.has_unapplied
         self._unapplied = None
@@ -145,7 +155,8 @@ class CoordinatedLog:
     def append(self, entry: bytes, batch: RecordBatch, timestamp_ms: int, wal_epoch: int) -> None:
         """Appends a batch or marker at the end offset. The base offset in `batch` is ignored.
 
-        Producers expire by `timestamp_ms`, the time of the append, so that old records do not cost their producer its state.
+        Producers expire by `timestamp_ms`, the time of the append, so that old records do not cost
+        their producer its state.
         """
         header = batch.header
         if self.has_producers:
@@ -160,7 +171,10 @@ class CoordinatedLog:
         self._ends.append(self.end_offset)
 
     def update_from(self, offset: int) -> bytes:
-        """Returns the encoded `Update` for a follower at an offset that is in memory. Followers at the same offset share it."""
+        """Returns the encoded `Update` for a follower at an offset that is in memory.
+
+        Followers at the same offset share it.
+        """
         if offset != self._update_offset or self.published.version != self._update_version:
             entries, reached = self.read(offset, _UPDATE_ENTRIES)
             self._update = self.update_with(entries, reached)
@@ -174,7 +188,9 @@ class CoordinatedLog:
         return encode_update(self.key, version, bounds, end_offset, entries)
 
     def read(self, offset: int, max_entries: int) -> tuple[bytes, int]:
-        """Returns published entries from the one that holds `offset`, which must be in memory, and the offset after them."""
+        """Returns published entries from the one that holds `offset`, which must be in memory, and
+        the offset after them.
+        """
         start = bisect_right(self._ends, offset)
         stop = min(bisect_right(self._ends, self.published.end_offset), start + max_entries)
         if stop <= start:
@@ -182,7 +198,9 @@ class CoordinatedLog:
         return b"".join(self._entries[start:stop]), self._ends[stop - 1]
 
     def save(self, budget: SnapshotBudget) -> tuple[StoredLog, bool, list[Chunk]]:
-        """Returns the state for a checkpoint, whether it has all producers or only the changed ones, and the entries since the last one."""
+        """Returns the state for a checkpoint, whether it has all producers or only the changed
+        ones, and the entries since the last one.
+        """
         assert self._unapplied is None
         chunks = []
         for start in range(self._saved, len(self._entries), _CHUNK_ENTRIES):
@@ -210,7 +228,9 @@ class CoordinatedLog:
             self._update, self._update_offset = b"", -1
 
     def _save_producers(self, budget: SnapshotBudget) -> tuple[bytes, bool]:
-        """A large snapshot is replaced once half of what is stored is outdated, so its cost is shared by that many changes."""
+        """A large snapshot is replaced once half of what is stored is outdated, so its cost is
+        shared by that many changes.
+        """
         if not self.has_producers:
             return (INVALID_SNAPSHOT, True) if self.is_due_whole else (b"", False)
         producers = self.producers

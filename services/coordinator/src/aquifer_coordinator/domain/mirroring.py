@@ -21,9 +21,10 @@ _MAX_UPLOADS: Final = 16
 class Mirroring:
     """Uploads rounds when it is asked to, and at once if acknowledgements wait for them.
 
-    Every object begins with the oldest round that is not known to be mirrored. Uploads can therefore overlap and end in any order,
-    and still leave no hole. A further upload runs beside others only once the shard has had its share of a WAL file for it, so that
-    all shards together need no more such uploads than the brokers do.
+    Every object begins with the oldest round that is not known to be mirrored. Uploads can
+    therefore overlap and end in any order, and still leave no hole. A further upload runs beside
+    others only once the shard has had its share of a WAL file for it, so that all shards together
+    need no more such uploads than the brokers do.
 
     Attributes:
         shard_count: The number of the cluster's shards.

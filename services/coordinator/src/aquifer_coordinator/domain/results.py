@@ -34,7 +34,9 @@ def wal_epoch_of(coordinates: bytes) -> int:
 
 
 class RememberedResults:
-    """Batch results by WAL file and position, at 32 bytes each. A file is indexed only from its first lookup until `forget_indexes`.
+    """Batch results by WAL file and position, at 32 bytes each.
+
+    A file is indexed only from its first lookup until `forget_indexes`.
 
     Attributes:
         floor: Files of this WAL epoch and earlier ones are forgotten, and must be refused.

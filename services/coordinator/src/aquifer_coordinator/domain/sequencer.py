@@ -1,4 +1,6 @@
-"""Orders batches, markers and changes of log bounds, without I/O. Every decision becomes an entry of the journal's open round."""
+"""Orders batches, markers and changes of log bounds, without I/O. Every decision becomes an entry
+of the journal's open round.
+"""
 
 import itertools
 import secrets
@@ -58,7 +60,10 @@ TransactionCheck = Callable[[LogKey, RecordBatch], int]
 
 
 class ClosedRound(NamedTuple):
-    """A round that is ready to write, and the log states to publish afterwards. `round` is None if nothing was decided."""
+    """A round that is ready to write, and the log states to publish afterwards.
+
+    `round` is None if nothing was decided.
+    """
 
     previous: Head
     round: Round | None
@@ -78,7 +83,9 @@ class _Draft:
 
 
 class Sequencer:
-    """Assigns offsets in the logs of one shard. It is ahead of the journal, and must be discarded if a round cannot be written.
+    """Assigns offsets in the logs of one shard.
+
+    It is ahead of the journal, and must be discarded if a round cannot be written.
 
     Attributes:
         logs: The loaded logs. Requests for any other get UNKNOWN_TOPIC_OR_PARTITION.
@@ -196,7 +203,10 @@ class Sequencer:
             self._add_entry(key, Notice(end_offset, *request).encode())
 
     def raise_bounds(self, key: LogKey, proposed: Bounds) -> None:
-        """Raises a log's bounds to those that a broker proposes. Ignores a stale leader epoch, and offsets past the published end."""
+        """Raises a log's bounds to those that a broker proposes.
+
+        Ignores a stale leader epoch, and offsets past the published end.
+        """
         if (log := self.logs.get(key)) is None or proposed == (before := log.bounds):
             return
         highest = max(proposed.log_start_offset, proposed.released_offset)
@@ -213,7 +223,10 @@ class Sequencer:
             self._add_log_entry(log, bounds.encode())
 
     def advance(self, wal_epoch: int, floor: int) -> None:
-        """Adopts the cluster's WAL epoch, and its floor: the newest epoch that takes no commits. Both are times in milliseconds."""
+        """Adopts the cluster's WAL epoch, and its floor: the newest epoch that takes no commits.
+
+        Both are times in milliseconds.
+        """
         self.wal_epoch = max(self.wal_epoch, wal_epoch, floor + 1)
         lag_ms, is_idle = floor - self.results.floor, self._busy_epoch <= self.results.floor
         if lag_ms >= (min(_IDLE_FLOOR_MS, 2 * (self.wal_epoch - floor)) if is_idle else 1):
@@ -296,7 +309,10 @@ class Sequencer:
         self._draft = _Draft(self.head.sequence, self.results.floor)
 
     def save_logs(self) -> Iterator[None]:
-        """Adds the logs to the checkpoint that has begun. It yields between short steps, in which a log that changes is added first."""
+        """Adds the logs to the checkpoint that has begun.
+
+        It yields between short steps, in which a log that changes is added first.
+        """
         work = 0
         while self._to_save:
             work += self._save(self._to_save.popitem()[0])
@@ -305,7 +321,10 @@ class Sequencer:
                 yield
 
     def checkpoint(self) -> Checkpoint:
-        """Completes the checkpoint that has begun, or makes one at once, and returns it. `checkpoint_stored` must follow."""
+        """Completes the checkpoint that has begun, or makes one at once, and returns it.
+
+        `checkpoint_stored` must follow.
+        """
         if self._draft is None:
             self.begin_checkpoint()
         deque(self.save_logs(), maxlen=0)

@@ -35,7 +35,8 @@ from aquifer_coordinator.domain.verification import GetTransaction, Verification
 
 _CHECKPOINT_BYTES: Final = 16 << 20
 _IDLE_LOG_S: Final = 120.0
-# How long a commit waits for the producers that it is the first to need: if it has batches for other logs too, and if not.
+# How long a commit waits for the producers that it is the first to need: if it has batches for
+# other logs too, and if not.
 _SHARED_WAIT_S: Final = 0.1
 _SOLE_WAIT_S: Final = 1.0
 _SWEEP_BYTES: Final = 64 << 20
@@ -64,7 +65,8 @@ class ShardOptions:
 class Shard:
     """Orders batches and markers in the sequencer, and responds once the journal has them.
 
-    Requests raise `NotLeaderError` after `close`, and `UnavailableError` under overload or while the database is unavailable.
+    Requests raise `NotLeaderError` after `close`, and `UnavailableError` under overload or while
+    the database is unavailable.
 
     Attributes:
         batches: The number of batches in all commits so far.
@@ -198,7 +200,9 @@ class Shard:
         await self.journal.mirror.close()
 
     async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
-        """Assigns offsets to batches, and returns their results once those are durable. `ids` maps producer ids to transactional ids.
+        """Assigns offsets to batches, and returns their results once those are durable.
+
+        `ids` maps producer ids to transactional ids.
 
         Raises:
             InvalidRequestError: A placeholder is malformed. No batch was ordered.
@@ -272,7 +276,9 @@ class Shard:
         opens: bool,
         max_wait_s: float,
     ) -> bytes:
-        """Records a broker's positions and the log bounds that it proposes, and returns the updates that its session lacks."""
+        """Records a broker's positions and the log bounds that it proposes, and returns the updates
+        that its session lacks.
+        """
         with self._holding(keys := [position[0] for position in positions]):
             await self._load(keys)
         self._check_open()
@@ -313,7 +319,8 @@ class Shard:
     async def _await_producers(
         self, keys: Sequence[LogKey], batches: Sequence[RecordBatch]
     ) -> None:
-        """Loads the producers that batches need, but waits only briefly: a broker has one commit under way for all its partitions.
+        """Loads the producers that batches need, but waits only briefly: a broker has one commit
+        under way for all its partitions.
 
         A batch whose producers are still missing gets EARLY, and its broker sends it again.
         """
@@ -401,7 +408,9 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
 
 
 def _is_new(info: ShardInfo) -> bool:
-    """Whether this is a further shard whose floor the mirror may lack, so that a rebuild would not know of it (rule J8)."""
+    """Whether this is a further shard whose floor the mirror may lack, so that a rebuild would not
+    know of it (rule J8).
+    """
     start = start_of(generation_of(info.checkpoint_sequence))
     return info.shard != FIRST_SHARD and info.checkpoint_sequence == start.sequence
 

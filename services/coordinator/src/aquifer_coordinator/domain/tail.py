@@ -1,4 +1,7 @@
-"""Reads the part of a shard's journal that a new owner must replay. A standby keeps it current, so that a takeover reads little."""
+"""Reads the part of a shard's journal that a new owner must replay.
+
+A standby keeps it current, so that a takeover reads little.
+"""
 
 import asyncio
 from collections import deque

@@ -35,7 +35,9 @@ class Verification:
                 raise state
 
     def note_marker(self, key: LogKey, producer_id: int) -> None:
-        """Makes the producer's batch wait for another check, because the marker may end the transaction that was read."""
+        """Makes the producer's batch wait for another check, because the marker may end the
+        transaction that was read.
+        """
         self._unmarked.discard((key, producer_id))
 
     def verify(self, key: LogKey, batch: RecordBatch) -> int:
@@ -68,6 +70,9 @@ class Verifications:
             self._running.remove(verification)
 
     def note_marker(self, key: LogKey, producer_id: int) -> None:
-        """Passes a marker to every verification. Call it together with the marker's append, without an await between them."""
+        """Passes a marker to every verification.
+
+        Call it together with the marker's append, without an await between them.
+        """
         for verification in self._running:
             verification.note_marker(key, producer_id)

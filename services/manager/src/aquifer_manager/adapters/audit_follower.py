@@ -106,7 +106,10 @@ class _Copy:
 
 
 class AuditFollower:
-    """Finds what `Surveyor.survey` finds. It starts afresh every hour, and whenever the database cannot say what has changed."""
+    """Finds what `Surveyor.survey` finds.
+
+    It starts afresh every hour, and whenever the database cannot say what has changed.
+    """
 
     def __init__(self, surveyor: Surveyor, metadata: Channel, clock: Clock) -> None:
         self._surveyor = surveyor

@@ -50,7 +50,10 @@ class Surveyor:
         connect_broker: Callable[[str], Channel],
         storage: Channel | None = None,
     ) -> None:
-        """`metadata` lists the segments if they are in the metadata topic. `storage` tells whether this is a rehearsal."""
+        """`metadata` lists the segments if they are in the metadata topic.
+
+        `storage` tells whether this is a rehearsal.
+        """
         self.bounds: Final = BoundsAudit(channel, storage)
         self._channel = channel
         self._metadata = metadata

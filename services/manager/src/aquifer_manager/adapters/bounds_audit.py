@@ -101,7 +101,9 @@ class BoundsAudit:
         ]
 
     async def _is_rehearsal_now(self) -> bool:
-        """Whether this is a recovery rehearsal, which is bound to lack the records that only the running cluster's brokers have."""
+        """Whether this is a recovery rehearsal, which is bound to lack the records that only the
+        running cluster's brokers have.
+        """
         if self._storage is not None:
             method = RemoteStorageServiceStub(self._storage).GetCapabilities
             try:

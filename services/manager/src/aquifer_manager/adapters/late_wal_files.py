@@ -43,7 +43,10 @@ class LateWalFiles:
                     yield file
         finding = FindingCode.WAL_FILES_LATE.found(
             "WAL files",
-            f"{count:,} WAL files, such as {example}, have arrived after the rebuild, and are kept because their records may be in no log",
+            (
+                f"{count:,} WAL files, such as {example}, have arrived after the rebuild, and are "
+                "kept because their records may be in no log"
+            ),
             "produce those records again, and then run `aquifer metadata confirm --give-up-late-files --apply`",
         )
         self._findings = [finding] if count else []

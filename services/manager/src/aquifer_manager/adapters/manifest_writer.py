@@ -1,4 +1,6 @@
-"""Copies the cluster manifest from the metadata service to the object store, for the changes that no request waits for."""
+"""Copies the cluster manifest from the metadata service to the object store, for the changes that
+no request waits for.
+"""
 
 import asyncio
 import math
@@ -47,7 +49,10 @@ class _Export(NamedTuple):
 
 
 class ManifestWriter:
-    """Writes the manifest when the cluster changes, and every `interval_s` for group offsets. Several writers may run at once."""
+    """Writes the manifest when the cluster changes, and every `interval_s` for group offsets.
+
+    Several writers may run at once.
+    """
 
     def __init__(
         self, metadata: Channel, storage: Channel, *, clock: Clock, interval_s: float
@@ -129,7 +134,11 @@ class ManifestWriter:
             logger.info("cluster_manifest_not_written_at_stop", error=str(error) or "timed out")
 
     async def _write(self, cluster_id: str, *, may_wait: bool) -> float | None:
-        """Writes the manifest unless it is current. With `may_wait`, it leaves that to a writer that is keeping up, and returns when to look again."""
+        """Writes the manifest unless it is current.
+
+        With `may_wait`, it leaves that to a writer that is keeping up, and returns when to look
+        again.
+        """
         listing = await call_unary(
             self._manifests.ListManifests, manifest_pb2.ListManifestsRequest()
         )

@@ -1,4 +1,6 @@
-"""Detects a wrong bucket or prefix for storage services that have no metadata endpoint and so cannot detect it themselves."""
+"""Detects a wrong bucket or prefix for storage services that have no metadata endpoint and so
+cannot detect it themselves.
+"""
 
 from contextlib import suppress
 
@@ -41,9 +43,10 @@ class StoreGuard:
             return
         if not await self._matches_metadata():
             raise PreconditionError(
-                f"{store.location or 'the store'} has none of the newest segments in metadata, so nothing is copied or deleted."
-                " Correct the storage service's endpoint, bucket or key prefix. To use this store as it is,"
-                f" set AQUIFER_STORAGE_METADATA__ENDPOINTS and run `aquifer store adopt {shell_word(store.location or 'LOCATION')}`",
+                f"{store.location or 'the store'} has none of the newest segments in metadata, so "
+                "nothing is copied or deleted. Correct the storage service's endpoint, bucket or "
+                "key prefix. To use this store as it is, set AQUIFER_STORAGE_METADATA__ENDPOINTS "
+                f"and run `aquifer store adopt {shell_word(store.location or 'LOCATION')}`",
                 reason=ErrorReason.STORE_MISMATCH,
             )
         self._verified_location = store.location

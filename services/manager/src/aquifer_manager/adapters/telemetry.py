@@ -1,4 +1,6 @@
-"""Spans and metrics of the manager over the OpenTelemetry API; names are declared in `aquifer_rpc.telemetry.semconv`."""
+"""Spans and metrics of the manager over the OpenTelemetry API; names are declared in
+`aquifer_rpc.telemetry.semconv`.
+"""
 
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping

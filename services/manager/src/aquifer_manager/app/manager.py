@@ -113,7 +113,10 @@ class Manager:
         metadata: RemoteLogMetadataManager | None = None,
         clock: Clock | None = None,
     ) -> None:
-        """`storage` and `metadata` are configured plugins that the caller closes. By default the settings' classes are loaded."""
+        """`storage` and `metadata` are configured plugins that the caller closes.
+
+        By default the settings' classes are loaded.
+        """
         self._settings = settings
         self._storage = storage
         self._metadata = metadata
@@ -308,7 +311,9 @@ class Manager:
         return links
 
     async def _check_clock(self, stack: AsyncExitStack) -> Clock:
-        """Checks the clock against the metadata service's; nothing expires until that has told the time. Other metadata plugins tell none."""
+        """Checks the clock against the metadata service's; nothing expires until that has told the
+        time. Other metadata plugins tell none.
+        """
         if self._metadata or not self._settings.metadata.is_grpc:
             logger.info("clock_check_disabled", requires="the metadata service")
             return self._clock
@@ -438,7 +443,8 @@ def _require_endpoints(settings: ManagerSettings, roles: list[str]) -> None:
             missing.append(f"{ENV_PREFIX}{name}__ENDPOINTS")
     if missing:
         raise InvalidConfigurationError(
-            f"a service's address is missing; set {' and '.join(missing)} to host:port, or to several separated by commas"
+            f"a service's address is missing; set {' and '.join(missing)} to host:port, or to "
+            "several separated by commas"
         )
 
 

@@ -79,7 +79,10 @@ class PartsFactory:
         declare_starts: DeclareStarts | None = None,
         find_kept_start: FindKeptStart | None = None,
     ) -> None:
-        """`require_store` raises if storage uses the wrong store. `declare_starts` tells the audit which log starts retention raises."""
+        """`require_store` raises if storage uses the wrong store.
+
+        `declare_starts` tells the audit which log starts retention raises.
+        """
         self._settings = settings
         self._storage = storage
         self._metadata = metadata

@@ -59,9 +59,12 @@ class Audits:
         others: Sequence[FindingSource] = (),
         survey_changes: Callable[[], Awaitable[Survey]] | None = None,
     ) -> None:
-        """`survey` takes a topic name, or an empty one for all. `record` gets the findings of each audit of the cluster.
+        """`survey` takes a topic name, or an empty one for all.
 
-        `survey_changes` surveys all topics at the cost of what has changed. Only a request to a small cluster reads everything.
+        `record` gets the findings of each audit of the cluster.
+
+        `survey_changes` surveys all topics at the cost of what has changed. Only a request to a
+        small cluster reads everything.
         """
         self._survey_changes = survey_changes or partial(survey, "")
         self._survey = survey
@@ -91,7 +94,9 @@ class Audits:
         )
 
     def loss_in(self, topic: str, since_s: float) -> Finding | None:
-        """Returns a finding about lost or unreadable records of a topic from the last audit, if that began after a monotonic time."""
+        """Returns a finding about lost or unreadable records of a topic from the last audit, if
+        that began after a monotonic time.
+        """
         is_recent = self._last is not None and self._last.started_s > since_s
         return self._losses.get(topic) if is_recent else None
 
@@ -117,7 +122,11 @@ class Audits:
         return [report] * len(callers)
 
     async def _audit(self, topic: str, gather: Callable[[], Awaitable[Survey]]) -> AuditReport:
-        """Audits one topic, or all. Offsets count as missing only if two surveys lack them, because retention runs during a survey."""
+        """Audits one topic, or all.
+
+        Offsets count as missing only if two surveys lack them, because retention runs during a
+        survey.
+        """
         started_s = self._clock.monotonic_s()
         survey = await gather()
         if failed := await asyncio.to_thread(_failures, survey):

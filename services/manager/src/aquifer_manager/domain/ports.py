@@ -10,9 +10,12 @@ from aquifer_core.segment import CopyResult, IndexType, RemoteLogSegmentMetadata
 
 
 class BrokerLogs(Protocol):
-    """The local logs of one broker. Every call has a deadline and raises `UnavailableError` when the broker does not respond.
+    """The local logs of one broker.
 
-    Calls with a leader epoch raise `NotLeaderError` or `StaleLeaderEpochError` when it is not the broker's current one.
+    Every call has a deadline and raises `UnavailableError` when the broker does not respond.
+
+    Calls with a leader epoch raise `NotLeaderError` or `StaleLeaderEpochError` when it is not the
+    broker's current one.
     """
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
@@ -111,7 +114,8 @@ class Telemetry(Protocol):
     ) -> AbstractContextManager[None]:
         """A span around the block; an exception marks it as failed.
 
-        With the attribute `routine` it is exported only if it fails, and spans opened inside it start traces of their own.
+        With the attribute `routine` it is exported only if it fails, and spans opened inside it
+        start traces of their own.
         """
         ...
 

@@ -64,7 +64,9 @@ class ManagerParts:
 
 
 class RemoteLogManager:
-    """Handles brokers' announcements and operators' requests. An announcement only registers and schedules, and never waits for storage.
+    """Handles brokers' announcements and operators' requests.
+
+    An announcement only registers and schedules, and never waits for storage.
 
     Only the deletion of partitions waits for metadata, since it would be lost otherwise.
     """
@@ -153,10 +155,13 @@ class RemoteLogManager:
     async def stop_partitions(
         self, broker_id: int, partitions: Sequence[TopicIdPartition], *, delete_remote: bool
     ) -> None:
-        """Stop the partitions' tasks; a copy in flight completes first. Deletion continues in the background. Idempotent.
+        """Stop the partitions' tasks; a copy in flight completes first.
+
+        Deletion continues in the background. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: the deletion could not be recorded in metadata; the tasks are stopped anyway.
+            RemoteStorageUnavailableError: the deletion could not be recorded in metadata; the tasks
+                are stopped anyway.
         """
         partitions = list(dict.fromkeys(partitions))
         self._reschedule(self._registry.stop(broker_id, partitions))

@@ -1,4 +1,6 @@
-"""Deletes the WAL files and mirror objects of coordinated topics, a whole epoch at a time (rule J6 of docs/internals/coordinator.md)."""
+"""Deletes the WAL files and mirror objects of coordinated topics, a whole epoch at a time (rule J6
+of docs/internals/coordinator.md).
+"""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
@@ -19,9 +21,13 @@ logger = structlog.get_logger(__name__)
 _LISTED_PER_S: Final = 100
 """Spaces the listings, so that their average cost does not grow with the cluster."""
 _UNCHANGED_PAUSE_S: Final = 60.0
-"""The pause between listings while the epochs in use are unchanged. Nothing more can be deleted, but new uploads must be counted."""
+"""The pause between listings while the epochs in use are unchanged. Nothing more can be deleted,
+but new uploads must be counted.
+"""
 _MAX_KNOWN_FILES: Final = 200_000
-"""It bounds a listing to about 80 MB. A broker that uploads 50 files a second keeps half a million while slow partitions wait for their rolls."""
+"""It bounds a listing to about 80 MB. A broker that uploads 50 files a second keeps half a million
+while slow partitions wait for their rolls.
+"""
 
 
 class ListedFiles(Protocol):
@@ -62,7 +68,10 @@ class _Listing:
     oldest_other_ms: int = 0
 
     def shorten(self) -> None:
-        """Keeps three quarters of the most files. The newest are only counted from now on, beginning with those in use."""
+        """Keeps three quarters of the most files.
+
+        The newest are only counted from now on, beginning with those in use.
+        """
         is_free = cache(self.use.is_free)
         ranked = sorted(self.files, key=lambda file_id: (not is_free(file_id.epoch), file_id.epoch))
         others = list(map(self.files.pop, ranked[_MAX_KNOWN_FILES * 3 // 4 :]))
@@ -72,11 +81,13 @@ class _Listing:
 
 
 class EpochCollector:
-    """Deletes the objects of unused epochs. It lists the store, so it also finds files that were never committed or arrived late.
+    """Deletes the objects of unused epochs.
 
-    Several managers can run one each. The storage service refuses the deletions if it is read-only, has
-    another store, or the cluster belongs to another database.
-    `files_of` takes a namespace and `mirror_of` a cluster id. `scan_interval_s` is the longest pause between listings.
+    It lists the store, so it also finds files that were never committed or arrived late.
+
+    Several managers can run one each. The storage service refuses the deletions if it is read-only,
+    has another store, or the cluster belongs to another database. `files_of` takes a namespace and
+    `mirror_of` a cluster id. `scan_interval_s` is the longest pause between listings.
     """
 
     def __init__(
@@ -148,7 +159,9 @@ class EpochCollector:
         return self._clock.monotonic_s() - listing.listed_s >= min(pause_s, self._scan_interval_s)
 
     async def _list(self, use: EpochUse, store: ListedFiles, mirror: ListedMirror) -> _Listing:
-        """Lists the store. It deletes in between whenever the listing is full, so that its size does not limit the rate of deletions."""
+        """Lists the store. It deletes in between whenever the listing is full, so that its size
+        does not limit the rate of deletions.
+        """
         listing = _Listing(use=use)
         async with aclosing(store.stream()) as files:
             async for file in files:

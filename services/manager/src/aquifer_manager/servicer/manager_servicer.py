@@ -31,7 +31,8 @@ _SHARE_FOR_RETRIES: Final = 0.8
 class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     """Serves `aquifer.manager.v1`.
 
-    `default_timeout_s` applies to callers without a deadline. A broker can register only if it agrees on `uses_metadata_topic`.
+    `default_timeout_s` applies to callers without a deadline. A broker can register only if it
+    agrees on `uses_metadata_topic`.
     """
 
     def __init__(

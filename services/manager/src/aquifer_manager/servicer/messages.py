@@ -154,7 +154,9 @@ def view_pages(views: Iterable[PartitionView]) -> Iterator[list[pb.PartitionStat
 def up_to_date_pages(
     partitions: Sequence[RegisteredPartition],
 ) -> Iterator[pb.ListPartitionsResponse]:
-    """Yields the up-to-date partitions in large messages, because on a busy manager each message waits for a turn of the event loop."""
+    """Yields the up-to-date partitions in large messages, because on a busy manager each message
+    waits for a turn of the event loop.
+    """
     for start in range(0, len(partitions), _UP_TO_DATE_PER_MESSAGE):
         page = pb.ListPartitionsResponse()
         for partition in partitions[start : start + _UP_TO_DATE_PER_MESSAGE]:

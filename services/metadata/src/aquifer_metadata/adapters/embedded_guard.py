@@ -1,4 +1,6 @@
-"""Checks around every statement of the in-process plugin that the database has lost no commits, as the service does around every RPC."""
+"""Checks around every statement of the in-process plugin that the database has lost no commits, as
+the service does around every RPC.
+"""
 
 from collections.abc import Awaitable, Callable
 

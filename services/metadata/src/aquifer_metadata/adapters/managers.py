@@ -45,10 +45,12 @@ def current_trace_id() -> str:
 
 
 class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
-    """Segment metadata in PostgreSQL, accessed directly. Like the service, it refuses a database that has lost commits (DATABASE_OUTDATED).
+    """Segment metadata in PostgreSQL, accessed directly.
 
-    Properties: `dsn` (as libpq takes it), `auto.migrate` (true), `pooling` (auto), `pool.size` (10), `statement.timeout.ms` (10000),
-    `lock.timeout.ms` (5000), `retry.after.ms` (500).
+    Like the service, it refuses a database that has lost commits (DATABASE_OUTDATED).
+
+    Properties: `dsn` (as libpq takes it), `auto.migrate` (true), `pooling` (auto), `pool.size`
+    (10), `statement.timeout.ms` (10000), `lock.timeout.ms` (5000), `retry.after.ms` (500).
     """
 
     def __init__(self) -> None:

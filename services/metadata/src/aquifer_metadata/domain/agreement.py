@@ -1,7 +1,8 @@
 """Decides when the cluster adopts a new default for a config that deletes records.
 
-All registered brokers must have the new value. That is not enough, because the stateless brokers that had the old one leave no
-registration behind when they crash or restart: the change must also be harmless, or deliberate.
+All registered brokers must have the new value. That is not enough, because the stateless brokers
+that had the old one leave no registration behind when they crash or restart: the change must also
+be harmless, or deliberate.
 """
 
 from collections import defaultdict
@@ -101,6 +102,9 @@ def _described(values: Mapping[int, str]) -> str:
     for broker_id, value in values.items():
         holders[value].append(str(broker_id))
     return " and ".join(
-        f"{value or 'none'} on broker{'s' if len(ids) > 1 else ''} {', '.join(ids[:_NAMED_BROKERS])}{' and others' if len(ids) > _NAMED_BROKERS else ''}"
+        (
+            f"{value or 'none'} on broker{'s' if len(ids) > 1 else ''} "
+            f"{', '.join(ids[:_NAMED_BROKERS])}{' and others' if len(ids) > _NAMED_BROKERS else ''}"
+        )
         for value, ids in holders.items()
     )

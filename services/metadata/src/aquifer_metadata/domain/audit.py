@@ -29,7 +29,10 @@ class StoredBounds(NamedTuple):
 
 
 class DeclaredStart(NamedTuple):
-    """An offset up to which a log's start is about to rise on purpose. `is_untiered` is what the log was then, whatever it is now."""
+    """An offset up to which a log's start is about to rise on purpose.
+
+    `is_untiered` is what the log was then, whatever it is now.
+    """
 
     topic_id: KafkaUuid
     partition: int
@@ -57,7 +60,10 @@ class FutureSegments(NamedTuple):
 
 
 class ChangedTopics(NamedTuple):
-    """The topics that have changed since a cursor; see `ListChangedTopicsResponse`. `topic_ids` is None if any may have."""
+    """The topics that have changed since a cursor; see `ListChangedTopicsResponse`.
+
+    `topic_ids` is None if any may have.
+    """
 
     cursor: str
     topic_ids: Sequence[KafkaUuid] | None

@@ -104,7 +104,10 @@ class BrokerDefaults:
 
 
 def _parsed(static: Mapping[str, str] | None, *dynamic: Mapping[str, str]) -> dict[str, Any]:
-    """Parses a broker's topic defaults. Without its file, a default that is not set dynamically is unknown and left out."""
+    """Parses a broker's topic defaults.
+
+    Without its file, a default that is not set dynamically is unknown and left out.
+    """
     properties: dict[str, str] = {}
     for source in (static or {}, *dynamic):
         for name in source.keys() & DEFAULT_PROPERTIES:

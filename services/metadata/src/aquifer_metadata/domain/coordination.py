@@ -1,8 +1,9 @@
 """Group coordinator fencing.
 
-Brokers compute the coordinator from the live brokers that they know. The result stays valid while the
-coordinator's registration lasts and no broker has registered since; the departure of other brokers cannot
-change it. A withdrawal can, so the trigger `fence_coordinators` counts it as a registration. This service need not know the algorithm.
+Brokers compute the coordinator from the live brokers that they know. The result stays valid while
+the coordinator's registration lasts and no broker has registered since; the departure of other
+brokers cannot change it. A withdrawal can, so the trigger `fence_coordinators` counts it as a
+registration. This service need not know the algorithm.
 """
 
 from aquifer_core.cluster_metadata.topology import Coordination

@@ -37,7 +37,9 @@ class DurabilityReport:
 
 
 class Receiver(NamedTuple):
-    """A client of the primary's WAL. A WAL archiver or a logical subscriber is no standby, because it cannot be promoted."""
+    """A client of the primary's WAL. A WAL archiver or a logical subscriber is no standby, because
+    it cannot be promoted.
+    """
 
     name: str
     is_standby: bool
@@ -68,7 +70,9 @@ class Requirement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replication:
-    """What every role can see of a primary's replication. The state of a standby is hidden from most, so nothing here depends on it.
+    """What every role can see of a primary's replication.
+
+    The state of a standby is hidden from most, so nothing here depends on it.
 
     Attributes:
         receivers: Those that are connected.
@@ -87,7 +91,9 @@ class Replication:
         return self.has_fsync and impostors < count <= impostors + len(self._listed)
 
     def report(self, basis: Basis) -> DurabilityReport:
-        """Returns the advice. Under the operator's statement, the provider chooses the standby, so only `fsync` draws a warning."""
+        """Returns the advice. Under the operator's statement, the provider chooses the standby, so
+        only `fsync` draws a warning.
+        """
         warnings = [] if basis is Basis.STATED else list(self._standby_warnings())
         if not self.has_fsync:
             warning = "PostgreSQL has fsync=off: a power failure can destroy it; turn fsync on"
@@ -126,7 +132,9 @@ class Replication:
         return [name for name, is_standby in self.receivers if is_standby and not lists(name)]
 
     def _standby_warnings(self) -> Iterator[str]:
-        """Yields no warning for unlisted standbys or a quorum, which failover managers such as Patroni set up and respect."""
+        """Yields no warning for unlisted standbys or a quorum, which failover managers such as
+        Patroni set up and respect.
+        """
         count, candidates = self.requirement.count, self._candidates
         if not count:
             if standbys := [*self._unlisted, *self.idle_slots]:
@@ -142,9 +150,11 @@ class Replication:
             )
         elif len(candidates) > count and not self.requirement.is_quorum:
             yield (
-                f"PostgreSQL waits for only {count} of the standbys {_joined(candidates)}, so the rest are asynchronous:"
-                " a failover to one can lose commits, which stops the cluster until it is rebuilt; begin"
-                f" synchronous_standby_names with FIRST {len(candidates)} to wait for all, or list only the standby that you would promote"
+                f"PostgreSQL waits for only {count} of the standbys {_joined(candidates)}, so the "
+                "rest are asynchronous: a failover to one can lose commits, which stops the "
+                "cluster until it is rebuilt; begin synchronous_standby_names with FIRST "
+                f"{len(candidates)} to wait for all, or list only the standby that you would "
+                "promote"
             )
 
     def _blockage(self) -> str:

@@ -71,9 +71,13 @@ class KafkaClusters(Protocol):
         previous_revision: int = 0,
         has_authorizer: bool | None = None,
     ) -> int:
-        """Replaces a broker's report. It keeps `led` and `final_starts`, unless another cluster or a later leader has the partition.
+        """Replaces a broker's report.
 
-        Returns the report's revision, or 0 if `previous_revision` is given and not the stored one. Then nothing changes.
+        It keeps `led` and `final_starts`, unless another cluster or a later leader has the
+        partition.
+
+        Returns the report's revision, or 0 if `previous_revision` is given and not the stored one.
+        Then nothing changes.
         """
 
     async def report_unchanged(
@@ -82,7 +86,9 @@ class KafkaClusters(Protocol):
         """Dates the stored report anew, and returns False if it has another revision."""
 
     async def revisions(self, within_ms: int) -> object:
-        """Returns a value that stays equal until a report changes, comes or goes, or its age passes `within_ms`. It reads no report."""
+        """Returns a value that stays equal until a report changes, comes or goes, or its age passes
+        `within_ms`. It reads no report.
+        """
 
     async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
         """Claims the topics without an owner, and returns the other clusters that own the rest."""

@@ -6,7 +6,9 @@ from itertools import pairwise, takewhile
 from typing import Final, NamedTuple, Self
 
 _STEPS_PER_GRACE: Final = 24
-"""Rises that are closer together share a step, which bounds a partition's state and extends their grace period by this share."""
+"""Rises that are closer together share a step, which bounds a partition's state and extends their
+grace period by this share.
+"""
 
 
 class Step(NamedTuple):
@@ -15,7 +17,8 @@ class Step(NamedTuple):
     Attributes:
         start_offset: The log start before them; None if it is unknown.
         end_offset: The log start after them.
-        until_ms: When the grace period of their records ends. The kept start follows once it has passed the earlier steps.
+        until_ms: When the grace period of their records ends. The kept start follows once it has
+            passed the earlier steps.
     """
 
     start_offset: int | None
@@ -62,7 +65,9 @@ class KeptStart:
         return max([0, *left_ms])
 
     def final_ranges(self, now_ms: int) -> list[range]:
-        """Returns the offsets whose grace period has ended, but which the kept start cannot pass because earlier ones are kept longer."""
+        """Returns the offsets whose grace period has ended, but which the kept start cannot pass
+        because earlier ones are kept longer.
+        """
         return [
             range(before.end_offset, step.end_offset)
             for before, step in pairwise(self.steps)

@@ -36,7 +36,10 @@ class LeaseExpiryGuard:
         self._may_expire_from_s = 0.0
 
     def may_expire(self, lease_clock_s: float) -> bool:
-        """Whether overdue leases may be expired now. Call it once per check, with the current time of the lease clock."""
+        """Whether overdue leases may be expired now.
+
+        Call it once per check, with the current time of the lease clock.
+        """
         now_s = self._clock.monotonic_s()
         ahead_s = lease_clock_s - now_s
         if self._last_check_s is None or self._is_gap(now_s - self._last_check_s, ahead_s):

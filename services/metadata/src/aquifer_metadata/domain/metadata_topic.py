@@ -20,7 +20,10 @@ _NEXT: Final = {
 
 
 def initial_configs(state: TopicState, replication_factor: int) -> dict[str, str]:
-    """Returns the configs of a new metadata topic. Every record is flushed, because local segments are deleted on its evidence."""
+    """Returns the configs of a new metadata topic.
+
+    Every record is flushed, because local segments are deleted on its evidence.
+    """
     return _FIXED | {
         STATE_CONFIG: state.value,
         "flush.messages": "1",

@@ -21,7 +21,8 @@ class DefaultCount:
 def configs_with_factor(new: NewTopic, default: int) -> Mapping[str, str]:
     """The configs of a new topic, with its replication factor if it is coordinated.
 
-    A default of 1 is not recorded, so that the topic can show a replica in every zone. A restored topic keeps its factor.
+    A default of 1 is not recorded, so that the topic can show a replica in every zone. A restored
+    topic keeps its factor.
     """
     factor = next(map(len, new.assignments.values()), new.replication_factor)
     if factor != -1:

@@ -68,7 +68,10 @@ class BrokerStore(Protocol):
         """
 
     async def unregister(self, broker_id: int, broker_epoch: int) -> None:
-        """Ends a lease at once and moves leadership away; idempotent. A stateless broker is removed when its lease ends."""
+        """Ends a lease at once and moves leadership away; idempotent.
+
+        A stateless broker is removed when its lease ends.
+        """
 
     async def remove(self, broker_id: int) -> None:
         """Deletes the registration and the dynamic settings of a decommissioned broker.
@@ -82,11 +85,13 @@ class BrokerStore(Protocol):
         """Reads the clock of the leases, and whether any is due."""
 
     async def expire_leases(self, checked_s: float) -> Sequence[int]:
-        """Expires the leases that had ended at a time of the lease clock, elects new leaders and returns the affected brokers.
+        """Expires the leases that had ended at a time of the lease clock, elects new leaders and
+        returns the affected brokers.
 
         Runs on one replica at a time.
 
-        A lease that ends much later than a new one also expires: the clock was set back, and live brokers have renewed since.
+        A lease that ends much later than a new one also expires: the clock was set back, and live
+        brokers have renewed since.
         """
 
 
@@ -171,7 +176,9 @@ class PartitionStore(Protocol):
     async def give_up_replicas(
         self, broker_id: int, topic_id: KafkaUuid, partitions: Collection[int]
     ) -> list[int]:
-        """Stops waiting for the logs that a broker lacks, and returns the partitions in which its replica was missing. Idempotent."""
+        """Stops waiting for the logs that a broker lacks, and returns the partitions in which its
+        replica was missing. Idempotent.
+        """
 
     async def elect_leaders(
         self, partitions: Sequence[TopicPartition], *, unclean: bool, per_partition: bool = False

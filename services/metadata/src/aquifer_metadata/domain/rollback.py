@@ -1,8 +1,8 @@
 """Detects that the database has lost commits, as after a failover or the restore of a backup.
 
-After a change, and before it is acknowledged, the service commits a new position. PostgreSQL loses only the newest commits, so a
-database with that position has the change too. This process and its callers remember the newest position, and a database that lacks it
-is marked as outdated.
+After a change, and before it is acknowledged, the service commits a new position. PostgreSQL loses
+only the newest commits, so a database with that position has the change too. This process and its
+callers remember the newest position, and a database that lacks it is marked as outdated.
 """
 
 import asyncio
@@ -159,7 +159,10 @@ class RollbackDetector:
             raise _refusal(history.problem, is_used=history.is_refused)
 
     async def require_position(self, seen: DatabasePosition) -> None:
-        """Refuses a read replica that has seen a position which the database lacks. It may only read, so no other caller is affected."""
+        """Refuses a read replica that has seen a position which the database lacks.
+
+        It may only read, so no other caller is affected.
+        """
         history = self._current()
         if history is None or not self._is_known(seen, history):
             history = await self._store.history({seen.writer})
@@ -178,7 +181,9 @@ class RollbackDetector:
         await self.admit(None, "")
 
     async def cover_cluster(self) -> None:
-        """Checks the database, and makes `position` cover the cluster metadata, which also changes without a request."""
+        """Checks the database, and makes `position` cover the cluster metadata, which also changes
+        without a request.
+        """
         mark = self.mark
         if not (await self.verify()).covers_cluster:
             await self.cover_change(mark)
@@ -191,9 +196,12 @@ class RollbackDetector:
             raise _replaced()
 
     async def try_covered_change(self, advance: Advance) -> bool:
-        """Commits a change together with its position, which saves a commit. Returns False if it has changed nothing.
+        """Commits a change together with its position, which saves a commit.
 
-        Behind a pooler it never tries, because a frozen service would keep its transaction open and so hold up all other positions.
+        Returns False if it has changed nothing.
+
+        Behind a pooler it never tries, because a frozen service would keep its transaction open and
+        so hold up all other positions.
         """
         if self._store.connections is None or self._writing.locked():
             return False
@@ -222,7 +230,10 @@ class RollbackDetector:
         return _FOREIGN.format(caller=foreign.caller) if is_recent else ""
 
     def _current(self) -> History | None:
-        """The last comparison, if it still holds. A rebuild through another replica may have ended an outdated state."""
+        """The last comparison, if it still holds.
+
+        A rebuild through another replica may have ended an outdated state.
+        """
         history, connections = self._history, self._store.connections
         if history is None or history.outdated or connections is None:
             return None
@@ -268,7 +279,8 @@ class RollbackDetector:
             try:
                 position = await advance(self._writer, self.position)
             except BaseException:
-                # It may have committed. A writer must know its last number, or it could reach it again after a rollback.
+                # It may have committed. A writer must know its last number, or it could reach it
+                # again after a rollback.
                 self._writer = secrets.token_hex(8)
                 raise
             self._learn(position)
@@ -286,7 +298,9 @@ def _replaced() -> RemoteStorageUnavailableError:
 
 
 def _refusal(message: str, *, is_used: bool = False) -> RemoteStorageUnavailableError:
-    """Builds DATABASE_OUTDATED as an unavailability, which every client already treats as a reason to change nothing."""
+    """Builds DATABASE_OUTDATED as an unavailability, which every client already treats as a reason
+    to change nothing.
+    """
     metadata = {USED_STORE_KEY: "true"} if is_used else {}
     return RemoteStorageUnavailableError(
         message, reason=ErrorReason.DATABASE_OUTDATED, metadata=metadata

@@ -96,8 +96,9 @@ class DeletedSegment:
 def keep_ms(segment: DeletedSegment, rules: TrashRules) -> int:
     """Returns how long a segment stays in the trash.
 
-    The inputs of a merge or a compaction skip it, because their output, which begins at the kept start, was seen in the store. Any other
-    segment of a compacted topic leaves by the time at which compaction would have reached a tombstone that it has not seen.
+    The inputs of a merge or a compaction skip it, because their output, which begins at the kept
+    start, was seen in the store. Any other segment of a compacted topic leaves by the time at which
+    compaction would have reached a tombstone that it has not seen.
     """
     configs = segment.configs or {}
     if segment.is_failed_copy or segment.is_released or segment.first_word == REPLACED:

@@ -56,7 +56,9 @@ class AwaitedManifestServicer(AwaitedManifestServiceServicer):
 
 
 class AwaitingGuard:
-    """Implements `CallGuard`. It withholds the response that another guard has passed until no rebuild would undo the change."""
+    """Implements `CallGuard`. It withholds the response that another guard has passed until no
+    rebuild would undo the change.
+    """
 
     def __init__(self, inner: CallGuard, manifests: AwaitedManifests) -> None:
         self._inner = inner

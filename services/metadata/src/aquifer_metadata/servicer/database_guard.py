@@ -1,4 +1,6 @@
-"""Checks around every RPC that the database has lost no commits and that the caller is new enough, and returns its position to the caller."""
+"""Checks around every RPC that the database has lost no commits and that the caller is new enough,
+and returns its position to the caller.
+"""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
@@ -47,11 +49,14 @@ _UNGUARDED: Final = frozenset({"ReportProcess", "DescribeRoster", "ForgetReplica
 _TAKE_UP_WORK: Final = frozenset(
     {
         *("AllocateBrokerId", "ClaimBrokerId", "ClaimKafkaTopics", "ClaimShards", "ClaimLinks"),
-        # A storage service changes nothing without the first, and a manager releases no WAL file and writes no manifest without these.
+        # A storage service changes nothing without the first, and a manager releases no WAL file
+        # and writes no manifest without these.
         *("DescribeOwner", "ApplyWalReport", "DescribeEpochUse", "ExportManifest"),
     }
 )
-"""The calls that a process which is too old for the cluster level is refused. Other calls stay open to users' programs of any release."""
+"""The calls that a process which is too old for the cluster level is refused. Other calls stay open
+to users' programs of any release.
+"""
 _FOLLOWED_BY_REPLICAS: Final = frozenset(
     {"ListSourceTopics", "ListSourceChanges", "DescribeSourceRanges", "DescribeSourceEnds"}
 )
@@ -138,7 +143,9 @@ class DatabaseGuard:
         return await _is_trusted(call, self._detector.admit(seen, caller))
 
     async def _cover_error(self, call: GuardedCall, error: AquiferError) -> None:
-        """Checks the database after a failed call too, because an error such as NOT_FOUND also describes its contents."""
+        """Checks the database after a failed call too, because an error such as NOT_FOUND also
+        describes its contents.
+        """
         if call.name in _MAY_MARK_OUTDATED:
             await self._detector.refresh()
         elif not isinstance(error, UnavailableError):

@@ -136,7 +136,9 @@ def _rest_ms(stated_ms: int) -> int:
 def _changed_replicas(
     request: pb.ReportKafkaBrokerRequest,
 ) -> Iterator[tuple[int, pb.ReportedTopic, pb.ReportedReplica]]:
-    """Yields the replicas that may differ from those of the stored report, each with its topic and that topic's index."""
+    """Yields the replicas that may differ from those of the stored report, each with its topic and
+    that topic's index.
+    """
     topics = request.report.topics
     if not request.previous_revision:
         for index, topic in enumerate(topics):

@@ -94,7 +94,10 @@ def _partitions_of(
 def _ends_in(
     recent: ports.RecentReport, indexes: Mapping[tuple[str, int], int]
 ) -> Iterator[pb.SourceEnd]:
-    """Yields the log ends of the wanted partitions that a broker leads. The report of a stop repeats earlier ones, and has none."""
+    """Yields the log ends of the wanted partitions that a broker leads.
+
+    The report of a stop repeats earlier ones, and has none.
+    """
     report, owned = KafkaBrokerReport.FromString(recent.report), set(map(str, recent.topic_ids))
     if report.stopped:
         return

@@ -35,11 +35,16 @@ type Context = grpc.aio.ServicerContext[Any, Any]
 
 
 _RUN_BYTES = 1 << 20
-"""The size limit of a run of segments. It leaves room in a fetch plan for one segment more, and aborted transactions."""
+"""The size limit of a run of segments. It leaves room in a fetch plan for one segment more, and
+aborted transactions.
+"""
 
 
 class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
-    """Serves any RemoteLogMetadataManager. `on_partly_deleted` gets each new segment that begins below its log's start, and that start."""
+    """Serves any RemoteLogMetadataManager.
+
+    `on_partly_deleted` gets each new segment that begins below its log's start, and that start.
+    """
 
     on_partly_deleted: Callable[[RemoteLogSegmentMetadata, int], Awaitable[None]] | None = None
 
@@ -61,7 +66,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         return tip
 
     async def _check_name_unless_stored(self, tip: TopicIdPartition) -> None:
-        """Checks the topic name. Stored by 0.2.0: partitions with longer names, which can still expire and be deleted."""
+        """Checks the topic name.
+
+        Stored by 0.2.0: partitions with longer names, which can still expire and be deleted.
+        """
         if len(tip.topic) > bounds.TOPIC_NAME.most:
             async for _ in self._manager.list_remote_log_segments(tip):
                 return

@@ -64,7 +64,9 @@ class RosterServicer(RosterServiceServicer):
         return pb.ForgetReplicaResponse(names=await self._attendance.forget(request.address))
 
     async def survey(self) -> pb.DescribeRosterResponse:
-        """Stores the reports, raises the level if they allow it, and returns the replicas and findings after counting those in the gauge."""
+        """Stores the reports, raises the level if they allow it, and returns the replicas and
+        findings after counting those in the gauge.
+        """
         roster = await self._attendance.refresh()
         replicas = replicas_of(roster.processes.values())
         behind = await self._levels.review(roster.level, replicas, _Plugins(self._kafka))

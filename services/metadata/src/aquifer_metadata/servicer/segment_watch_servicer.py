@@ -31,7 +31,8 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
         self, requests: AsyncIterator[pb.WatchSegmentsRequest], context: object
     ) -> AsyncIterator[pb.WatchSegmentsResponse]:
         async with self._watches.open() as watch:
-            # One request is read ahead, and none while a response waits, so a caller that does not read cannot pile up work.
+            # One request is read ahead, and none while a response waits, so a caller that does not
+            # read cannot pile up work.
             incoming, has_begun = _next_request(requests, watch), False
             try:
                 while True:

@@ -1,6 +1,7 @@
 """Writes the cluster manifests that requests wait for.
 
-A storage service does this, so that acknowledgements depend on no manager. Listings and deletions are kept out of the requests' way.
+A storage service does this, so that acknowledgements depend on no manager. Listings and deletions
+are kept out of the requests' way.
 """
 
 import asyncio
@@ -41,7 +42,10 @@ class AwaitedManifestWriter:
         require_identity: Callable[[], Awaitable[None]],
         is_store_down: Callable[[], bool],
     ) -> None:
-        """`require_identity` raises unless the store may be changed. A replica whose store is down gives its turns back."""
+        """`require_identity` raises unless the store may be changed.
+
+        A replica whose store is down gives its turns back.
+        """
         self._is_store_down = is_store_down
         self._turns = AwaitedManifestServiceStub(metadata)
         self._metadata = metadata
@@ -108,7 +112,9 @@ class AwaitedManifestWriter:
         return sequence
 
     async def _prune(self) -> None:
-        """Also lists the manifests at the start, which lets the metadata service notice a database that is older than they are."""
+        """Also lists the manifests at the start, which lets the metadata service notice a database
+        that is older than they are.
+        """
         if not self._is_listed:
             await self._list()
         if self._unpruned is not None:

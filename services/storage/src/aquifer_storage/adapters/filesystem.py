@@ -95,7 +95,9 @@ class FilesystemObjectStore:
             yield key
 
     async def abort_stale_uploads(self, older_than_s: float) -> int:
-        """Delete our temporary files that were last written longer ago, by the file system's clock; returns how many."""
+        """Delete our temporary files that were last written longer ago, by the file system's clock;
+        returns how many.
+        """
         touched_before_s = await self.store_time_ms() / 1000 - older_than_s
         paths = await self.request(
             "list_uploads", "", lambda: self._stale_uploads(touched_before_s)

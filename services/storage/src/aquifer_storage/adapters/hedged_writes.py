@@ -37,9 +37,13 @@ class _WriteHedger(Hedger):
 
 
 class HedgedWrites:
-    """Implements `domain.ports.PromptWriter`. A write is compared with others of about its size, and is not sent again if it only shares a slow link with them.
+    """Implements `domain.ports.PromptWriter`.
 
-    A write that is cancelled, or has lost, stops sending at once. If the store has all of it by then, the object may still appear.
+    A write is compared with others of about its size, and is not sent again if it only shares a
+    slow link with them.
+
+    A write that is cancelled, or has lost, stops sending at once. If the store has all of it by
+    then, the object may still appear.
     """
 
     def __init__(self, objects: ObjectStore, ratio: float) -> None:

@@ -51,8 +51,9 @@ class _OpenResponse(NamedTuple):
 class HttpObjectStore[C: BlockingClient](ABC):
     """The part of `domain.ports.ObjectStore` that does not depend on the store's API.
 
-    A request waits for its connection on the event loop, because a waiting thread could block the connection's holder. Streaming reads hold a
-    connection at their reader's pace, so they get at most three quarters of the pool.
+    A request waits for its connection on the event loop, because a waiting thread could block the
+    connection's holder. Streaming reads hold a connection at their reader's pace, so they get at
+    most three quarters of the pool.
     """
 
     def __init__(
@@ -244,7 +245,9 @@ class HttpObjectStore[C: BlockingClient](ABC):
             return _OpenResponse(body, record, resources.pop_all())
 
     def _credentials(self) -> object:
-        """Returns an object that is replaced when the credentials change, so that a rejected request is retried with the new ones."""
+        """Returns an object that is replaced when the credentials change, so that a rejected
+        request is retried with the new ones.
+        """
         return None
 
     @abstractmethod

@@ -1,7 +1,8 @@
 """Stops a request that a worker thread is sending, once its caller has been cancelled.
 
-A store cannot act on a request whose body is incomplete, so any request may stop between two pieces. After the last piece,
-the store might still write the object when the caller has already cleaned up. Only a caller that allows this is spared the wait for the response.
+A store cannot act on a request whose body is incomplete, so any request may stop between two
+pieces. After the last piece, the store might still write the object when the caller has already
+cleaned up. Only a caller that allows this is spared the wait for the response.
 """
 
 import socket

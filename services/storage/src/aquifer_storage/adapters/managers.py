@@ -132,10 +132,12 @@ class PluggedRemoteStorageManager(RemoteStorageManager):
 class S3RemoteStorageManager(PluggedRemoteStorageManager):
     """Segments in an S3 bucket.
 
-    Properties: `s3.endpoint` (a URL, or host:port, which means TLS unless it is loopback), `s3.bucket`, `s3.access.key` and `s3.secret.key` or `s3.credentials.file`
-    (as AWS tools share it, read again when it changes), `s3.region` (that of an AWS endpoint, else us-east-1), `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (32), `s3.ca.file`, `s3.retry.timeout.ms` (20000),
-    `s3.credentials.provider` (static), `s3.credentials.endpoint`, `s3.sse` (none), `s3.sse.kms.key.id`, and
-    the common ones.
+    Properties: `s3.endpoint` (a URL, or host:port, which means TLS unless it is loopback),
+    `s3.bucket`, `s3.access.key` and `s3.secret.key` or `s3.credentials.file` (as AWS tools share
+    it, read again when it changes), `s3.region` (that of an AWS endpoint, else us-east-1),
+    `s3.secure` (false), `s3.create.bucket` (false), `s3.connections` (32), `s3.ca.file`,
+    `s3.retry.timeout.ms` (20000), `s3.credentials.provider` (static), `s3.credentials.endpoint`,
+    `s3.sse` (none), `s3.sse.kms.key.id`, and the common ones.
     """
 
     def _open_store(self, properties: Properties) -> ObjectStore:

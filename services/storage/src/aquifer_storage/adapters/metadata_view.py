@@ -177,8 +177,9 @@ class GrpcMetadataView:
     ) -> bool:
         """Compares the segment's offsets with those of the live segments.
 
-        A merged or compacted segment can reach beyond all that a rebuild has found. So one whose end is unknown stays until the log
-        start has passed its start, and then every later offset of the partition counts.
+        A merged or compacted segment can reach beyond all that a rebuild has found. So one whose
+        end is unknown stays until the log start has passed its start, and then every later offset
+        of the partition counts.
         """
         where = convert.tip_to_pb(segment_id.topic_id_partition)
         try:
@@ -207,7 +208,9 @@ class GrpcMetadataView:
 def _may_differ(
     segment: segment_pb2.RemoteLogSegmentMetadata, start_offset: int, last: LastBatch | None
 ) -> bool:
-    """Whether a live segment may have other records than an unknown one, because a rebuild has assigned their offsets again."""
+    """Whether a live segment may have other records than an unknown one, because a rebuild has
+    assigned their offsets again.
+    """
     offset = last.offset if last else start_offset
     epochs = (epoch for epoch, start in segment.segment_leader_epochs.items() if start <= offset)
     epoch = max(epochs, default=0)

@@ -14,7 +14,10 @@ class _Write(NamedTuple):
 
 
 class OpenWrites:
-    """The writes in flight that were sent since the store last answered one. A write that was overtaken shows no outage."""
+    """The writes in flight that were sent since the store last answered one.
+
+    A write that was overtaken shows no outage.
+    """
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s

@@ -491,7 +491,9 @@ async def metadata_channel(
 
 
 async def _learn_cluster(source: Channel, store: StoreIdentity) -> None:
-    """Learns the cluster's identity, and compares a database that was just replaced with the store before a caller is served."""
+    """Learns the cluster's identity, and compares a database that was just replaced with the store
+    before a caller is served.
+    """
     await refresh_identity(source)
     if store.owner is not None:
         await store.require_store()
@@ -499,7 +501,10 @@ async def _learn_cluster(source: Channel, store: StoreIdentity) -> None:
 
 
 async def refuse_wrong_store(storage: RemoteStorage) -> None:
-    """Raises `InvalidConfigurationError` on a mismatch or a missing safeguard. An outage does not prevent the start: the loops retry."""
+    """Raises `InvalidConfigurationError` on a mismatch or a missing safeguard.
+
+    An outage does not prevent the start: the loops retry.
+    """
     checks = [guard.refresh for guard in (storage.safeguards, storage.identity) if guard]
     with suppress(TimeoutError):
         async with asyncio.timeout(_STARTUP_CHECK_S):

@@ -38,7 +38,9 @@ type Guard = Callable[[], Awaitable[None]] | None
 def safeguard_checking(
     settings: StorageSettings, safeguards: Safeguards, storage: RemoteStorage
 ) -> SupervisedLoop:
-    """The loop that notices the safeguards of other replicas, and records this one's before it has anything to write."""
+    """The loop that notices the safeguards of other replicas, and records this one's before it has
+    anything to write.
+    """
 
     async def check() -> None:
         await safeguards.refresh()

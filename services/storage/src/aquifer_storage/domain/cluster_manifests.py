@@ -56,7 +56,10 @@ class ClusterManifests:
         return bool(await self._objects.create(self._key(cluster_id, sequence), data))
 
     async def prune(self, cluster_id: str) -> int:
-        """Deletes a cluster's surplus manifests, and returns the highest sequence number. Call it only after `create`."""
+        """Deletes a cluster's surplus manifests, and returns the highest sequence number.
+
+        Call it only after `create`.
+        """
         own = [manifest for manifest in await self.stored() if manifest.cluster_id == cluster_id]
         if keys := [self._key(cluster_id, old.sequence) for old in _surplus(own)]:
             try:
@@ -87,10 +90,11 @@ class ClusterManifests:
 
 
 def _surplus(newest_first: Sequence[StoredManifest]) -> list[StoredManifest]:
-    """Returns all but the three newest manifests, and the last three of a chain whose members are half a minute apart.
+    """Returns all but the three newest manifests, and the last three of a chain whose members are
+    half a minute apart.
 
-    Transactions can cause many manifests in a second. A replica of the bucket gets writes and deletions late and in any order, so
-    it might have none of those at a given moment.
+    Transactions can cause many manifests in a second. A replica of the bucket gets writes and
+    deletions late and in any order, so it might have none of those at a given moment.
     """
     spaced: list[StoredManifest] = []
     for manifest in reversed(newest_first):

@@ -1,4 +1,5 @@
-"""Hand-overs: small immutable objects that record where a topic's logs stood when it was converted to a coordinated topic.
+"""Hand-overs: small immutable objects that record where a topic's logs stood when it was converted
+to a coordinated topic.
 
 A rebuild needs them for the conversions that are newer than the cluster manifest.
 """

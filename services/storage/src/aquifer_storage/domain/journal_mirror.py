@@ -1,4 +1,7 @@
-"""The mirror: the batch coordinator's journal in the store. An object holds rounds, each the entries of one database commit."""
+"""The mirror: the batch coordinator's journal in the store.
+
+An object holds rounds, each the entries of one database commit.
+"""
 
 import re
 import secrets
@@ -95,7 +98,10 @@ class JournalMirrors:
         return rounds
 
     async def objects(self, cluster_id: str) -> AsyncIterator[MirrorObject]:
-        """Lists a cluster's objects. The store is verified first, because a wrong one would look like an empty journal."""
+        """Lists a cluster's objects.
+
+        The store is verified first, because a wrong one would look like an empty journal.
+        """
         await self._require_store()
         folder = self._folder(cluster_id)
         async for info in self._objects.list_objects(folder):
@@ -116,7 +122,10 @@ class JournalMirrors:
         return {by_key[key]: error for key, error in failed.items()}
 
     async def key_references(self) -> AsyncGenerator[KeyReference]:
-        """Yields the keys that all clusters' mirrors need. A corrupt object is an error, because an intact copy of it may need any key."""
+        """Yields the keys that all clusters' mirrors need.
+
+        A corrupt object is an error, because an intact copy of it may need any key.
+        """
         async for key, data in self._scan():
             if (wrapped := StoredRounds.decode(key, data).key) is not None:
                 yield KeyReference(key_id=wrapped.key_id, kind="journal", object_key=key)

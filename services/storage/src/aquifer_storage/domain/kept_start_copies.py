@@ -1,7 +1,7 @@
 """Copies the recorded fates of deleted records to the bucket, so that no rebuild changes them.
 
-A copy gets the number after one that existed before its export began, and counts only if it then is the newest. So the newest copy has
-whatever any process was told is safe.
+A copy gets the number after one that existed before its export began, and counts only if it then is
+the newest. So the newest copy has whatever any process was told is safe.
 """
 
 import asyncio
@@ -20,7 +20,10 @@ logger = structlog.get_logger(__name__)
 
 
 class KeptStartCopies:
-    """Writes and reads the copies. `export` yields the cluster's id with each page, and is None without a metadata service."""
+    """Writes and reads the copies.
+
+    `export` yields the cluster's id with each page, and is None without a metadata service.
+    """
 
     def __init__(
         self,
@@ -36,7 +39,9 @@ class KeptStartCopies:
         self._saved = b""
 
     async def save(self) -> None:
-        """Returns once the bucket has the kept starts as they are now in the database. If they are unchanged, it asks only the database.
+        """Returns once the bucket has the kept starts as they are now in the database.
+
+        If they are unchanged, it asks only the database.
 
         Raises:
             AquiferError: That is not certain.

@@ -12,7 +12,9 @@ from aquifer_storage.domain.transform.envelope import WrappedKey
 from aquifer_storage.domain.wal.format import cipher_for
 
 MAGIC: Final = b"AQJM"
-"""Starts an encrypted object, and no plain one. A release that cannot decrypt sees a later format, and stops instead of reporting damage."""
+"""Starts an encrypted object, and no plain one. A release that cannot decrypt sees a later format,
+and stops instead of reporting damage.
+"""
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">4sBHHH")
 _CRC_BYTES: Final = 4

@@ -125,7 +125,9 @@ class ObjectStore(Protocol):
         """Size of an object; None if it is missing."""
 
     async def is_stamped(self, key: str) -> bool | None:
-        """Whether an object has Aquifer's stamp, the user metadata that every write adds; None if the object does not exist."""
+        """Whether an object has Aquifer's stamp, the user metadata that every write adds; None if
+        the object does not exist.
+        """
 
     async def delete(self, keys: Sequence[str]) -> None:
         """Delete objects in order. Missing objects are ignored."""

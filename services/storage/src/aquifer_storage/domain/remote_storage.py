@@ -48,8 +48,8 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 class RemoteStorage(RemoteStorageManager):
     """Copies, reads, verifies, lists and deletes segments; see `RemoteStorageManager`.
 
-    It owns the object store and closes it. Set `claim_uploads` for a store where other programs can start multipart uploads.
-    `deleting` is the view of the store through which segments are deleted.
+    It owns the object store and closes it. Set `claim_uploads` for a store where other programs can
+    start multipart uploads. `deleting` is the view of the store through which segments are deleted.
     """
 
     def __init__(
@@ -142,7 +142,10 @@ class RemoteStorage(RemoteStorageManager):
         return refusal or (self.safeguards.refusal if self.safeguards else None)
 
     async def require_store(self) -> None:
-        """Raises unless this is the store that metadata describes. A rebuild's listings need that; see `StoreIdentity.require_store`."""
+        """Raises unless this is the store that metadata describes.
+
+        A rebuild's listings need that; see `StoreIdentity.require_store`.
+        """
         if self.identity is not None:
             await self.identity.require_store()
 

@@ -36,9 +36,10 @@ decode_copy_message: Final = decode_chunk_or(
 class CopyStream:
     """The messages of one copy: spec, chunks of the parts in order, finish.
 
-    The spec is read by `begin`, small parts by `receive`; the log's bytes stay in the stream until `chunks` is iterated, which makes this a
-    `LogSource`. Every method raises `InvalidRequestError` for a message out of order or parts that do not match the spec, and
-    `CorruptSegmentError` for a chunk that does not match its CRC.
+    The spec is read by `begin`, small parts by `receive`; the log's bytes stay in the stream until
+    `chunks` is iterated, which makes this a `LogSource`. Every method raises `InvalidRequestError`
+    for a message out of order or parts that do not match the spec, and `CorruptSegmentError` for a
+    chunk that does not match its CRC.
     """
 
     def __init__(self, requests: AsyncIterator[CopyMessage]) -> None:

@@ -63,7 +63,10 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
     ) -> pb.CheckTrashRequestsResponse:
         if self._wake is None:
             raise PreconditionError(
-                "it can neither restore nor erase records; use one that may write, and has AQUIFER_STORAGE_METADATA__ENDPOINTS",
+                (
+                    "it can neither restore nor erase records; use one that may write, and has "
+                    "AQUIFER_STORAGE_METADATA__ENDPOINTS"
+                ),
                 reason=ErrorReason.INVALID_CONFIGURATION,
             )
         await self._storage.require_identity()

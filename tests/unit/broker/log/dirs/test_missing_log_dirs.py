@@ -1,4 +1,6 @@
-"""A broker notices that it lacks the log which the cluster has recorded, and begins none while a log dir is unreadable."""
+"""A broker notices that it lacks the log which the cluster has recorded, and begins none while a
+log dir is unreadable.
+"""
 
 import shutil
 from collections.abc import Callable

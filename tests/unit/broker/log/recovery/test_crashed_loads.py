@@ -54,7 +54,9 @@ async def test_crash_while_dropping_segments_keeps_remote_check(
 async def test_records_that_come_back_after_a_crash_have_their_leader_epochs(
     workshop: LogWorkshop,
 ) -> None:
-    """The checkpoint of epochs was cut at a log start that was not in its own checkpoint yet: no such segment can be copied."""
+    """The checkpoint of epochs was cut at a log start that was not in its own checkpoint yet: no
+    such segment can be copied.
+    """
     config = replace(_CONFIG, remote_storage_enable=True)
     log = await workshop.open(config)
     await log.confirm_records()

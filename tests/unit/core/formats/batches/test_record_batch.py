@@ -1,4 +1,6 @@
-"""The batch view, iteration and in-place patches, on golden bytes (Kafka's DefaultRecordBatch, RemoteLogInputStream)."""
+"""The batch view, iteration and in-place patches, on golden bytes (Kafka's DefaultRecordBatch,
+RemoteLogInputStream).
+"""
 
 import struct
 

@@ -32,7 +32,10 @@ PatternOption = Annotated[
     typer.Option(
         "--topics",
         metavar="PATTERN",
-        help="A regular expression (RE2) for whole topic names; repeatable. A new link takes all topics by default, except those that begin with __.",
+        help=(
+            "A regular expression (RE2) for whole topic names; repeatable. A new link takes all "
+            "topics by default, except those that begin with __."
+        ),
     ),
 ]
 ExcludeOption = Annotated[
@@ -64,7 +67,10 @@ DelayOption = Annotated[
         "--delay",
         parser=duration_ms,
         metavar="DURATION",
-        help="How long new records are gathered for one segment. By default 30s, rising to 10m with the number of busy partitions.",
+        help=(
+            "How long new records are gathered for one segment. By default 30s, rising to 10m "
+            "with the number of busy partitions."
+        ),
     ),
 ]
 SkipOption = Annotated[
@@ -99,9 +105,11 @@ async def create(
     skip: SkipOption = None,
     shared_access: SharedAccessOption = None,
 ) -> Report:
-    """Start copying topics with their offsets, configs, group offsets, ACLs and quotas. The copies are read-only until they are promoted.
+    """Start copying topics with their offsets, configs, group offsets, ACLs and quotas. The copies
+    are read-only until they are promoted.
 
-    The link only reads the source. Its login is stored encrypted. Brokers without an authorizer serve no topic that the source protects with ACLs.
+    The link only reads the source. Its login is stored encrypted. Brokers without an authorizer
+    serve no topic that the source protects with ACLs.
     """
     await session.metadata.snapshot()  # refuses a read replica
     options = LinkOptions(
@@ -172,7 +180,9 @@ async def status(
         str | None, typer.Argument(metavar="[LINK]", help="Default: all links.")
     ] = None,
 ) -> Report:
-    """Show how far each topic has got, what is not copied, and what stands in the way of a promotion; exit code 1 if a finding is an error."""
+    """Show how far each topic has got, what is not copied, and what stands in the way of a
+    promotion; exit code 1 if a finding is an error.
+    """
     snapshot = await session.metadata.snapshot()  # refuses a read replica
     links = (
         await read_links(session.metadata)
@@ -200,8 +210,10 @@ def _report(links: Sequence[LinkStatus]) -> Report:
             scope += f", and the groups that match {shortened(link.groups)}" if link.groups else ""
             scope += f", every {as_duration(link.delay_ms)}" if link.delay_ms else ""
             parts.append(
-                f"It copies the topics that match {shortened(link.pattern)}{scope}{f', at up to {as_bytes(rate)}/s' if rate else ''}."
-                f" Its manager has read {as_bytes(link.broker_bytes)} from brokers and {as_bytes(link.bucket_bytes)} from the bucket."
+                "It copies the topics that match "
+                f"{shortened(link.pattern)}{scope}{f', at up to {as_bytes(rate)}/s' if rate else ''}. "
+                f"Its manager has read {as_bytes(link.broker_bytes)} from brokers and "
+                f"{as_bytes(link.bucket_bytes)} from the bucket."
             )
         parts += shared.omissions(link)
         parts += [] if link.checklist is None else [shared.checklist_table(link.checklist)]

@@ -27,7 +27,10 @@ from aquifer_admin.terminal.units import seconds
 _SAY_WAITING_S: Final = 5.0
 _FORCE: Final = "Records that have not arrived are never copied. Promote anyway?"
 _INTERRUPTED: Final = 130
-_UNREAD: Final = "The source could not be read afterwards, so it is unknown whether it has later records; see `aquifer link status`."
+_UNREAD: Final = (
+    "The source could not be read afterwards, so it is unknown whether it has later records; see "
+    "`aquifer link status`."
+)
 
 
 @command(shared.app, "catch-up")
@@ -47,7 +50,9 @@ async def catch_up(
     ] = None,
     wait_s: shared.WaitOption = None,
 ) -> Report:
-    """Copy without pauses until the topics have what the source has now, up to its open transactions; exit code 1 if they do not get there. It promotes nothing."""
+    """Copy without pauses until the topics have what the source has now, up to its open
+    transactions; exit code 1 if they do not get there. It promotes nothing.
+    """
     timeout_s = session.options.timeout_s
     before = link_status(await read_link(session.metadata, name, timeout_s))
     names = chosen_topics(before, topics or ())
@@ -110,9 +115,11 @@ async def promote_topics(
     wait_s: shared.WaitOption = None,
     yes: YesOption = False,
 ) -> Report:
-    """Make topics writable here, once nothing on the checklist is open. That cannot be undone, so a terminal is asked.
+    """Make topics writable here, once nothing on the checklist is open. That cannot be undone, so a
+    terminal is asked.
 
-    A script needs --fence, --clients-stopped or --force. The topics are promoted together or not at all. Exit code 1 says what stood in the way, or that the promotion is final and what it lacks.
+    A script needs --fence, --clients-stopped or --force. The topics are promoted together or not at
+    all. Exit code 1 says what stood in the way, or that the promotion is final and what it lacks.
     """
     accepted = shared.words(accept or ())
     _check_options(
@@ -208,7 +215,10 @@ async def delete(
         bool,
         typer.Option(
             "--force",
-            help="Also delete copies that the source may no longer have, and give up records that only the source may have.",
+            help=(
+                "Also delete copies that the source may no longer have, and give up records that "
+                "only the source may have."
+            ),
         ),
     ] = False,
     yes: YesOption = False,
@@ -224,7 +234,11 @@ async def delete(
         # The metadata service refuses for what that look finds.
         if (seen := await looking.look_at_source()).left_behind is None:
             raise PreconditionError(
-                f"the source may have records that the promoted topics lack, and cannot be read ({seen.blockers[0].partition('; ')[0]}); repeat the command, or if the source is gone for good, add --force",
+                (
+                    "the source may have records that the promoted topics lack, and cannot be "
+                    f"read ({seen.blockers[0].partition('; ')[0]}); repeat the command, or if the "
+                    "source is gone for good, add --force"
+                ),
                 reason=ErrorReason.NOT_READY,
             )
     if (copies := [row.topic for row in before.topics if row.state == "copying"]) and not yes:
@@ -306,7 +320,10 @@ async def _outcome(
             "The ACLs and quotas that the link had copied went with it; create those that the clients need."
         )
     errors = [
-        f"the promotion is final, so keep the clients away from the source, but the topics take no writes yet: {blocker}"
+        (
+            "the promotion is final, so keep the clients away from the source, but the topics "
+            f"take no writes yet: {blocker}"
+        )
         if is_final
         else f"{'not ready' if is_dry_run else 'not promoted'}: {blocker}"
         for blocker in result.blockers

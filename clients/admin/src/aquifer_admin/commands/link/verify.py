@@ -95,9 +95,11 @@ async def verify(
         ),
     ] = None,
 ) -> Report:
-    """Read both sides, and compare their records, configs, group offsets, ACLs and quotas; exit code 1 if this cluster lacks something, or if something cannot be read.
+    """Read both sides, and compare their records, configs, group offsets, ACLs and quotas; exit
+    code 1 if this cluster lacks something, or if something cannot be read.
 
-    It first lets the copies catch up. Later records are no difference, and neither is a group that has read on here. A compacted topic must have the same latest record for each key.
+    It first lets the copies catch up. Later records are no difference, and neither is a group that
+    has read on here. A compacted topic must have the same latest record for each key.
     """
     found = await read_link(session.metadata, name)
     link, status = found.link, link_status(found)
@@ -179,7 +181,9 @@ async def verify(
 async def _await_copies(
     session: Session, status: LinkStatus, ours: KafkaCluster, due: Mapping[PartitionKey, int]
 ) -> None:
-    """Gives the link some time to copy up to the due offsets. A viewer may not hurry it, and waits for its next segments."""
+    """Gives the link some time to copy up to the due offsets. A viewer may not hurry it, and waits
+    for its next segments.
+    """
 
     async def behind(_: object = None) -> Results[str, None]:
         ends = await list_ends(ours, {name for name, _ in due}, committed=True)

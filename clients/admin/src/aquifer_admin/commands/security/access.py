@@ -23,7 +23,10 @@ async def confirm(
         await session.metadata.confirm_access_control()
     state = await session.metadata.describe_access_control()
     status = (
-        "suspended. Review them with `aquifer acls list` and `aquifer users list` as a super user, then repeat with --apply"
+        (
+            "suspended. Review them with `aquifer acls list` and `aquifer users list` as a super "
+            "user, then repeat with --apply"
+        )
         if state.suspended
         else "in force"
     )

@@ -219,7 +219,8 @@ async def delete(
                 )
             if not found:
                 raise InvalidRequestError(
-                    "no ACL matches, so nothing was deleted; compare the pattern, host and permission with `aquifer acls list`"
+                    "no ACL matches, so nothing was deleted; compare the pattern, host and "
+                    "permission with `aquifer acls list`"
                 )
         work = partial(delete_acls, kafka, found)
         report = await delete_shown(

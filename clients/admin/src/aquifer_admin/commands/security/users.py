@@ -64,7 +64,10 @@ async def create(
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help=f"{' or '.join(SCRAM_HASHES)}; repeatable. Default: those that the user has, or {users.DEFAULT_MECHANISM}.",
+            help=(
+                f"{' or '.join(SCRAM_HASHES)}; repeatable. Default: those that the user has, or "
+                f"{users.DEFAULT_MECHANISM}."
+            ),
         ),
     ] = None,
     iterations: Annotated[

@@ -1,6 +1,7 @@
 """Finds the stored batches that belong in a hole of the mirror.
 
-A later batch of an idempotent producer proves that its earlier ones were committed. They cannot be appended after it, so they take the lost offsets.
+A later batch of an idempotent producer proves that its earlier ones were committed. They cannot be
+appended after it, so they take the lost offsets.
 """
 
 from collections import defaultdict
@@ -38,7 +39,10 @@ class Passed:
 
 
 class Placement(NamedTuple):
-    """The passed batches, split at the log start. The first that is not `deleted` begins `overhang` offsets below it."""
+    """The passed batches, split at the log start.
+
+    The first that is not `deleted` begins `overhang` offsets below it.
+    """
 
     live: Sequence[Passed] = ()
     deleted: Sequence[Passed] = ()
@@ -51,7 +55,10 @@ def follows(sequence: int, other: int) -> bool:
 
 
 def find_passed(undecided: Iterable[Undecided], entries: Iterable[bytes]) -> list[Passed]:
-    """Returns the batches that a mirrored one of their producer follows, in order. It omits transactions, whose markers may be lost too."""
+    """Returns the batches that a mirrored one of their producer follows, in order.
+
+    It omits transactions, whose markers may be lost too.
+    """
     found = []
     waiting: defaultdict[tuple[int, int], list[Passed]] = defaultdict(list)
     for stored in undecided:
@@ -81,7 +88,8 @@ def split_at_log_start(
 ) -> Placement:
     """Finds the deleted batches, which must not take the offsets of live ones.
 
-    The holes above the log start are given to the newest batches first. A batch that finds no room there was below the log start.
+    The holes above the log start are given to the newest batches first. A batch that finds no room
+    there was below the log start.
     """
     room = {
         hole: hole.stop - max(hole.start, log_start)
@@ -136,9 +144,11 @@ def fits(batch: RecordBatch, neighbours: Iterable[RecordBatch]) -> bool:
 def review_attempt(
     attempted: Sequence[bytes], passed: Sequence[Passed], mirrored: Iterable[bytes]
 ) -> tuple[list[bytes], int | None]:
-    """Returns the entries of an earlier attempt that can stay in their holes, and the first offset that it may have chosen.
+    """Returns the entries of an earlier attempt that can stay in their holes, and the first offset
+    that it may have chosen.
 
-    Its offsets may be the true ones, from a backup. The passed batches are therefore placed anew only if one has no valid place.
+    Its offsets may be the true ones, from a backup. The passed batches are therefore placed anew
+    only if one has no valid place.
     """
     batches = {entry: batch_of(entry) for entry in attempted}
     placed = {

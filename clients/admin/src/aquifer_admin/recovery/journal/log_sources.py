@@ -102,7 +102,9 @@ class LogSources:
         return coordinates_of(batch).file in self.files
 
     def _has_unmirrored(self, offsets: range) -> bool:
-        """Whether the mirror has lost offsets of a segment without data, and a WAL file has an undecided batch from that segment's time."""
+        """Whether the mirror has lost offsets of a segment without data, and a WAL file has an
+        undecided batch from that segment's time.
+        """
         first = max(offsets.start, self.trimmed_offset)
         holes = self.spool.gaps(self.key, first, offsets.stop)
         if not holes or holes[0].start >= offsets.stop:

@@ -68,8 +68,8 @@ class Generation:
     def missing_rounds(self, *, deletable: bool) -> list[range]:
         """Returns the sequence numbers that are missing before the last round.
 
-        Without `deletable`, a gap counts only if it follows a round above the floor, since older rounds are deleted once they are
-        tiered.
+        Without `deletable`, a gap counts only if it follows a round above the floor, since older
+        rounds are deleted once they are tiered.
         """
         missing = []
         reached, reached_epoch = start_of(self.number).sequence, 0
@@ -99,15 +99,20 @@ def _is_spooled(entry: bytes) -> bool:
 async def read_journal(
     mirror: JournalMirror, database: JournalStore | None, spool: Spool, *, may_write: bool
 ) -> tuple[dict[int, Generation], int]:
-    """Fills the spool. Returns the generation that was read, by shard, and the number of the next. The first shard is always there.
+    """Fills the spool. Returns the generation that was read, by shard, and the number of the next.
 
-    The generation of a rebuild that was interrupted or found damage is passed over until brokers have used it. A repeat
-    therefore starts from the same objects, and from any that were restored since.
+    The first shard is always there.
+
+    The generation of a rebuild that was interrupted or found damage is passed over until brokers
+    have used it. A repeat therefore starts from the same objects, and from any that were restored
+    since.
 
     Args:
         mirror: The cluster's mirror.
-        database: The journal in the database, if that belongs to this cluster. It may have rounds that cannot be read from the mirror.
-        may_write: Whether to mirror the rounds that only the database has. A repeat needs them, and the rebuild deletes them from the database.
+        database: The journal in the database, if that belongs to this cluster. It may have rounds
+            that cannot be read from the mirror.
+        may_write: Whether to mirror the rounds that only the database has. A repeat needs them, and
+            the rebuild deletes them from the database.
     """
     objects: defaultdict[int, list[MirrorObject]] = defaultdict(list)
     for name in await mirror.objects():
@@ -142,7 +147,9 @@ async def read_journal(
 
 
 def _is_in_force(generation: Generation, terms: set[int]) -> bool:
-    """Whether a generation was sealed or may have been used, so that a rebuild must continue it and not an earlier one."""
+    """Whether a generation was sealed or may have been used, so that a rebuild must continue it and
+    not an earlier one.
+    """
     has_owner = max(terms, default=0) > SEALING_TERM
     may_have_been_used = has_owner and bool(
         generation.damage or generation.missing_rounds(deletable=True)

@@ -20,7 +20,10 @@ from aquifer_admin.cluster.lookup import in_parallel
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MirrorDamage:
-    """A damaged part of the mirror. `problem` is `missing`, `corrupt` or `unknown_key`. A missing object has no `name`."""
+    """A damaged part of the mirror.
+
+    `problem` is `missing`, `corrupt` or `unknown_key`. A missing object has no `name`.
+    """
 
     problem: str
     name: str | None = None
@@ -29,7 +32,10 @@ class MirrorDamage:
 
 @dataclass(frozen=True, slots=True)
 class _Checked:
-    """The result of checking an object. If it was not read, `first_sequence` is None and it is assumed to leave no gap."""
+    """The result of checking an object.
+
+    If it was not read, `first_sequence` is None and it is assumed to leave no gap.
+    """
 
     name: MirrorObject
     first_sequence: int | None = None
@@ -39,7 +45,10 @@ class _Checked:
 async def scrub_mirror(
     database: JournalStore, mirror: JournalMirror, *, shallow: bool
 ) -> list[MirrorDamage]:
-    """The damage to objects of the database's generation that are not due for deletion. `shallow` reads only their names."""
+    """The damage to objects of the database's generation that are not due for deletion.
+
+    `shallow` reads only their names.
+    """
     if not (shards := await database.describe()).shards:
         return []
     generation = generation_of(shards.shards[0].head.sequence)
@@ -122,7 +131,10 @@ def _gaps(checked: Iterable[_Checked], reached: int, use: EpochUse) -> Iterator[
 
 
 def _has_free(use: EpochUse, first: int, last: int) -> bool:
-    """Whether an epoch in the range may be deleted. Epochs jump at a rebuild, so only the possible starts of free ranges are tried."""
+    """Whether an epoch in the range may be deleted.
+
+    Epochs jump at a rebuild, so only the possible starts of free ranges are tried.
+    """
     starts = (first, *(end + 1 for _, end in use.used))
     return any(use.is_free(epoch) for epoch in starts if first <= epoch <= last)
 

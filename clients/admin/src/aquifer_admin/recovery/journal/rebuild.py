@@ -1,4 +1,6 @@
-"""Rebuilds the journal: reads the mirror, WAL files and segments, replays each partition, and writes a new generation."""
+"""Rebuilds the journal: reads the mirror, WAL files and segments, replays each partition, and
+writes a new generation.
+"""
 
 import sqlite3
 from collections import defaultdict, deque
@@ -75,7 +77,9 @@ class RebuiltLog:
 
 @dataclass(slots=True, kw_only=True)
 class RebuiltJournal:
-    """The result: the partitions, what could not be restored, and the ids of the segments without data that the logs include."""
+    """The result: the partitions, what could not be restored, and the ids of the segments without
+    data that the logs include.
+    """
 
     generation: int = 0
     partitions: list[RebuiltLog] = field(default_factory=list)
@@ -183,7 +187,11 @@ class _Rebuild:
         lacking: Sequence[PlannedSegment],
         list_segments: ListSegments,
     ) -> LogShards:
-        """Collects what is known of each log. The mirror is read first, since a running cluster stores a file before it mirrors its batches."""
+        """Collects what is known of each log.
+
+        The mirror is read first, since a running cluster stores a file before it mirrors its
+        batches.
+        """
         self._progress("reading the journal", None)
         stored = await self._journal.describe()
         self._database = self._journal if stored.cluster_id == self._cluster_id else None
@@ -282,7 +290,9 @@ class _Rebuild:
         log.released_offset = max(log.released_offset, bounds.released_offset)
 
     def _take_displaced(self, key: LogKey) -> None:
-        """Queues the batches whose offsets a database failover gave away, since they were acknowledged. Their markers are dropped."""
+        """Queues the batches whose offsets a database failover gave away, since they were
+        acknowledged. Their markers are dropped.
+        """
         log = self._logs[key]
         for entry in self._spool.take_displaced(key):
             batch = batch_of(entry)
@@ -315,7 +325,9 @@ class _Rebuild:
                     self._spool.add_batch(key, batch, file.created_ms)
 
     def _take_hand_overs(self) -> None:
-        """Gives the topics that were converted since the manifest the bounds with which their logs started in the journal."""
+        """Gives the topics that were converted since the manifest the bounds with which their logs
+        started in the journal.
+        """
         self._result.damage += self._restore.damage
         converted = set(map(_topic_of, self._logs.keys() - self._known.keys()))
         for where, log in latest_logs(self._restore.hand_overs).items():
@@ -345,7 +357,10 @@ class _Rebuild:
                 self._raise_bounds(key, Bounds(epoch, released_offset=segment.offsets.stop))
 
     async def _name_topics(self) -> None:
-        """Finds the names of topics that are newer than the manifest. If several have one name, the last one written is kept."""
+        """Finds the names of topics that are newer than the manifest.
+
+        If several have one name, the last one written is kept.
+        """
         new = [key for key in self._logs if key not in self._known]
         for key in new:
             if _topic_of(key) in self._names:
@@ -464,7 +479,8 @@ class _Rebuild:
         gaps = without(log.gaps, self._logs[key].accepted)
         for text in (*(f"offsets {offsets_text(gap)} are missing" for gap in gaps), *log.damage):
             self._note_damage(key, text)
-        # Nothing tells a deleted batch of a lost round from an acknowledged one that the mirror never had, so both are kept.
+        # Nothing tells a deleted batch of a lost round from an acknowledged one that the mirror
+        # never had, so both are kept.
         if lacks_rounds and log.appended and sources.lacks_deleted(tiered):
             self._note_damage(
                 key, f"offsets {offsets_text(log.appended)} may have records that were deleted"

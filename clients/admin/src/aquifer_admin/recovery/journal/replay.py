@@ -66,10 +66,12 @@ class Evidence:
 
 
 class LogReplay:
-    """Rebuilds one log. Exhaust `mirrored` and then `unmirrored`, which yield the entries that follow the tiered part.
+    """Rebuilds one log. Exhaust `mirrored` and then `unmirrored`, which yield the entries that
+    follow the tiered part.
 
     Attributes:
-        rewind_offset: Records from this offset on may have had other offsets when the restored group offsets were committed.
+        rewind_offset: Records from this offset on may have had other offsets when the restored
+            group offsets were committed.
         reordered_from: The first offset that this rebuild assigned; None if it assigned none.
         appended: The offsets of the batches that the mirror lacks, and that follow its end.
         left_out: The number of stored batches that are duplicates, or that a commit would refuse.
@@ -77,7 +79,8 @@ class LogReplay:
         overtaken: The offsets of such batches that are appended.
         overwriting: The offsets among them that undo later writes of their keys.
         unreadable: The offsets whose WAL files are missing.
-        newest_ms, unbroken_ms: The largest timestamp of the readable entries, and of those before the first loss; -1 for none.
+        newest_ms, unbroken_ms: The largest timestamp of the readable entries, and of those before
+            the first loss; -1 for none.
     """
 
     def __init__(
@@ -130,7 +133,10 @@ class LogReplay:
     def mirrored(
         self, entries: Iterable[bytes], placement: Placement | None = None
     ) -> Iterator[bytes]:
-        """Replays the mirrored entries after the tiered part, in order. They keep their offsets, also after a gap, which `placement` may fill."""
+        """Replays the mirrored entries after the tiered part, in order.
+
+        They keep their offsets, also after a gap, which `placement` may fill.
+        """
         start = self._tiered.start_offset
         self._placement = placement or Placement()
         self._settled.update(each.stored.placeholder for each in self._placement.deleted)
@@ -156,10 +162,12 @@ class LogReplay:
         verdicts: Mapping[Coordinates, Verdict] | None = None,
         notices: Iterable[Notice] = (),
     ) -> Iterator[bytes]:
-        """Appends the batches that the mirror lacks, in a new leader epoch, so that consumers that have read beyond the mirror notice.
+        """Appends the batches that the mirror lacks, in a new leader epoch, so that consumers that
+        have read beyond the mirror notice.
 
-        No marker follows a transactional batch: the outcome of its transaction is unknown. If the mirror is known to
-        lack entries of this log, any of the batches may have been acknowledged, so only superseded ones are left out.
+        No marker follows a transactional batch: the outcome of its transaction is unknown. If the
+        mirror is known to lack entries of this log, any of the batches may have been acknowledged,
+        so only superseded ones are left out.
         """
         is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
         self._leader_epoch += _EPOCH_STEP
@@ -191,7 +199,8 @@ class LogReplay:
         if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
             # A broker's view of the log ends with its last entry, so a final gap needs one.
             yield Marker.padding(self.end_offset - 1, epoch).encode()
-        # The coordinator expires a producer by the time of its last append, which a record's own timestamp does not tell.
+        # The coordinator expires a producer by the time of its last append, which a record's own
+        # timestamp does not tell.
         if not self._has_append_time:
             stamped = with_timestamp(self.producers.to_snapshot(), now_ms)
             self.producers = ProducerState.from_snapshot(self.producers.map_end_offset, stamped)
@@ -219,7 +228,9 @@ class LogReplay:
         return list(filter(None, map(self.producers.get, ids)))
 
     def _outcome(self, producer: ProducerEntry) -> bool | None:
-        """Whether a transaction that is open at the mirror's end committed; None if neither the last segment nor the manifest says so."""
+        """Whether a transaction that is open at the mirror's end committed; None if neither the
+        last segment nor the manifest says so.
+        """
         if producer.producer_id in self._maybe_aborted:
             return None
         if self._known_from <= self._evidence.decided_from:
@@ -232,7 +243,9 @@ class LogReplay:
         return producer.txn_committed
 
     def _noticed_markers(self, notices: Iterable[Notice], now_ms: int) -> Iterator[bytes]:
-        """Ends the transactions that are open at the mirror's end, if another shard has their markers' notices (rule J10)."""
+        """Ends the transactions that are open at the mirror's end, if another shard has their
+        markers' notices (rule J10).
+        """
         mirrored_end = self.end_offset
         for notice in notices:
             producer = self.producers.peek(notice.producer_id)
@@ -267,7 +280,10 @@ class LogReplay:
         return entry
 
     def _skip_to(self, offset: int) -> Iterator[bytes]:
-        """Records a gap up to the offset, and writes the known outcomes into it. The gap may hide the abort of any other open transaction."""
+        """Records a gap up to the offset, and writes the known outcomes into it.
+
+        The gap may hide the abort of any other open transaction.
+        """
         start = self._tiered.start_offset
         if offset <= self.end_offset:
             return
@@ -290,7 +306,10 @@ class LogReplay:
         self.end_offset = self._known_from = offset
 
     def _fill(self, end_offset: int) -> Iterator[bytes]:
-        """Places the batches that can have been in a gap. The order among producers is unknown, so groups go back to its start."""
+        """Places the batches that can have been in a gap.
+
+        The order among producers is unknown, so groups go back to its start.
+        """
         waiting = set()
         for each in self._placement.live:
             batch, first = each.batch, self.end_offset
@@ -314,7 +333,9 @@ class LogReplay:
         return follows(batch.base_sequence, known.last_sequence)
 
     def _safe_marker(self, entry: bytes) -> bytes:
-        """Returns a marker, with a commit turned into an abort if it would also commit records whose own marker is lost."""
+        """Returns a marker, with a commit turned into an abort if it would also commit records
+        whose own marker is lost.
+        """
         marker = Marker.decode(entry)
         producer = self.producers.peek(marker.producer_id)
         first = None if producer is None else producer.txn_first_offset

@@ -28,7 +28,10 @@ class LogShards:
         self.lowest_floor = min([self._any_floor, *map(self._floor, set(known.values()))])
 
     def shard_of(self, key: LogKey) -> int:
-        """Returns the shard of a rebuilt log. A log that nothing names gets any, because the new generation has all its entries."""
+        """Returns the shard of a rebuilt log.
+
+        A log that nothing names gets any, because the new generation has all its entries.
+        """
         if named := self._named.get(key):
             return named[0]
         return self._used[split_key(key)[1] % len(self._used)] if self._used else FIRST_SHARD

@@ -60,7 +60,10 @@ class Undecided(NamedTuple):
 
 
 class Spool:
-    """The entries and stored batches by log. Adding is idempotent. Methods raise `sqlite3.Error` if the temporary directory is full."""
+    """The entries and stored batches by log.
+
+    Adding is idempotent. Methods raise `sqlite3.Error` if the temporary directory is full.
+    """
 
     def __init__(self) -> None:
         self._database = sqlite3.connect("")
@@ -112,7 +115,9 @@ class Spool:
         )
 
     def take_displaced(self, key: LogKey) -> Iterator[bytes]:
-        """Removes and yields the entries whose offsets a later coordinator assigned again after a database failover. The rest do not overlap."""
+        """Removes and yields the entries whose offsets a later coordinator assigned again after a
+        database failover. The rest do not overlap.
+        """
         starts = self._database.execute(
             "SELECT term, min(first_offset) FROM entry WHERE key = ? GROUP BY term ORDER BY term",
             (key,),
@@ -146,7 +151,9 @@ class Spool:
         return [*gaps, range(start, end)] if start < end else gaps
 
     def undecided(self, key: LogKey) -> Iterator[Undecided]:
-        """A log's batches in the order of their arrival, but each producer's in the order of its epochs and sequences."""
+        """A log's batches in the order of their arrival, but each producer's in the order of its
+        epochs and sequences.
+        """
         return map(Undecided._make, self._database.execute(_UNDECIDED, (key,)))
 
     def entries_with_terms(self, key: LogKey) -> Iterator[tuple[int, bytes]]:
@@ -156,7 +163,10 @@ class Spool:
 
     def placed_files(self) -> Iterator[tuple[int, WalFileId]]:
         """The files with batches in any log, each with the term that placed them, in the order of terms."""
-        query = f"SELECT term, data FROM entry WHERE stored IS NOT NULL GROUP BY term, substr(stored, 1, {_FILE_BYTES}) ORDER BY term"
+        query = (
+            "SELECT term, data FROM entry WHERE stored IS NOT NULL GROUP BY term, substr(stored, "
+            f"1, {_FILE_BYTES}) ORDER BY term"
+        )
         rows = self._database.execute(query)
         return ((term, coordinates_of(batch_of(entry)).file) for term, entry in rows)
 
@@ -170,7 +180,10 @@ class Spool:
 
 
 def _identity(coordinates: bytes) -> bytes:
-    """The encoded coordinates that identify a batch. They are the same under both names of a file whose upload was repeated."""
+    """The encoded coordinates that identify a batch.
+
+    They are the same under both names of a file whose upload was repeated.
+    """
     file = file_id(coordinates[:_FILE_BYTES])
     if file == (original := file.original):
         return coordinates

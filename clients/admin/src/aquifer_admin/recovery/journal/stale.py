@@ -1,7 +1,8 @@
 """Decides what becomes of stored batches that the mirror lacks, although it has later ones.
 
-Their broker has probably failed before the commit. But it may have been cut off, and got through after the mirror's last round, so
-they may have been acknowledged. Such a batch is therefore left out only if it would undo a later write to a compacted topic.
+Their broker has probably failed before the commit. But it may have been cut off, and got through
+after the mirror's last round, so they may have been acknowledged. Such a batch is therefore left
+out only if it would undo a later write to a compacted topic.
 """
 
 from collections import defaultdict
@@ -100,7 +101,9 @@ class StaleBatches:
     def _overtaken(
         self, key: LogKey
     ) -> tuple[list[tuple[RecordBatch, list[_Placed]]], set[tuple[int, int]]]:
-        """Returns each overtaken batch with the batches that passed it, and the producer ids and epochs of the remaining batches."""
+        """Returns each overtaken batch with the batches that passed it, and the producer ids and
+        epochs of the remaining batches.
+        """
         stored = (RecordBatch(batch.placeholder) for batch in self._spool.undecided(key))
         oldest = min((coordinates_of(batch).file.epoch for batch in stored), default=None)
         if oldest is None or not (placed := list(self._placed(key, oldest))):

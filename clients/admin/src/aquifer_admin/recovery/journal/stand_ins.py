@@ -1,4 +1,6 @@
-"""Stores batches of segments in new WAL files, so that the journal can serve them although their own files are missing."""
+"""Stores batches of segments in new WAL files, so that the journal can serve them although their
+own files are missing.
+"""
 
 import hashlib
 from collections.abc import AsyncGenerator, Sequence
@@ -18,7 +20,9 @@ from aquifer_admin.recovery.journal.tiered import Segment
 from aquifer_admin.services.storage import Storage
 
 MAX_BYTES: Final = 1 << 30
-"""For each log. A lagging replica of the bucket lacks seconds of WAL files, but an old gap can precede terabytes of segments."""
+"""For each log. A lagging replica of the bucket lacks seconds of WAL files, but an old gap can
+precede terabytes of segments.
+"""
 _READ_BYTES: Final = 8 << 20
 
 
@@ -29,7 +33,10 @@ class _Planned(NamedTuple):
 
 
 class StandIns:
-    """The new files of one log. They count as stored once they are planned, and `store` writes those that the log uses."""
+    """The new files of one log.
+
+    They count as stored once they are planned, and `store` writes those that the log uses.
+    """
 
     def __init__(
         self, storage: Storage, wal: StoredFiles, files: FileListing, *, epoch: int, is_dry: bool
@@ -42,7 +49,9 @@ class StandIns:
         self._size_bytes = 0
 
     def plan(self, segment: Segment, batches: Sequence[RecordBatch]) -> list[bytes] | None:
-        """Returns the entries that name some batches of a segment in a new file; None if the log would need too much."""
+        """Returns the entries that name some batches of a segment in a new file; None if the log
+        would need too much.
+        """
         size_bytes = sum(batch.size_bytes for batch in batches)
         self._size_bytes += size_bytes
         if self._size_bytes > MAX_BYTES:
@@ -57,7 +66,10 @@ class StandIns:
         return entries
 
     async def store(self, offset: int) -> None:
-        """Writes the files of the batches from an offset on, unless this is a dry run. It reads them again, to bound the memory."""
+        """Writes the files of the batches from an offset on, unless this is a dry run.
+
+        It reads them again, to bound the memory.
+        """
         if self._is_dry:
             return
         for file, segment, offsets in self._planned:

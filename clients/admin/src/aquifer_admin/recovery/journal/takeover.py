@@ -1,7 +1,8 @@
 """Lets the journal take over before a gap between segments, although the mirror has holes.
 
-A log has one tiered part, so the journal can put stored batches into a gap only if it also serves every later segment. Those segments
-tell the offsets that the mirror has lost, and supply the batches whose WAL files are missing.
+A log has one tiered part, so the journal can put stored batches into a gap only if it also serves
+every later segment. Those segments tell the offsets that the mirror has lost, and supply the
+batches whose WAL files are missing.
 """
 
 from collections import defaultdict
@@ -42,7 +43,8 @@ async def take_over(
     *,
     stand_ins: StandIns | None,
 ) -> tuple[TieredPart, ProducerState] | None:
-    """Returns the tiered part that ends at a gap, with its producers, if the log then has more records than with the usual one.
+    """Returns the tiered part that ends at a gap, with its producers, if the log then has more
+    records than with the usual one.
 
     A rehearsal has no `stand_ins`, because it cannot write to the store.
     """
@@ -67,10 +69,11 @@ async def take_over(
 
 
 def _with_leading_gap(log: LogSources, part: TieredPart, producers: ProducerState) -> TieredPart:
-    """Leaves the start of a gap to the tiered part if the journal lacks it, as it does once the oldest WAL files are deleted.
+    """Leaves the start of a gap to the tiered part if the journal lacks it, as it does once the
+    oldest WAL files are deleted.
 
-    Brokers would otherwise tier those offsets as empty, and the missing segment could no longer fill them. They restart after a gap
-    without any producer, so no transaction may be open there.
+    Brokers would otherwise tier those offsets as empty, and the missing segment could no longer
+    fill them. They restart after a gap without any producer, so no transaction may be open there.
     """
     first = batch_of(next(log.replay(part, deepcopy(producers))[1]))
     if first.base_offset <= part.released_offset or any(producers.open_transactions()):
@@ -113,9 +116,12 @@ class _Result(NamedTuple):
         return result
 
     def improves_on(self, usual: Self, tiered: set[bytes]) -> bool:
-        """Whether it has batches in a gap, and changes nothing else. `tiered` are the entries of the segments after the gap.
+        """Whether it has batches in a gap, and changes nothing else.
 
-        A hole may hide the abort of a transaction, so a replay across it can turn a commit into an abort, or leave the outcome open.
+        `tiered` are the entries of the segments after the gap.
+
+        A hole may hide the abort of a transaction, so a replay across it can turn a commit into an
+        abort, or leave the outcome open.
         """
         filled = {coordinates_of(batch_of(e)) for e in self.head - tiered if e[0] == Kind.BATCH}
         return (
@@ -128,7 +134,10 @@ class _Result(NamedTuple):
 
 
 def _place_remembered(log: LogSources, gap: range, producers: ProducerState) -> None:
-    """Adds the entries of a gap's batches whose offsets the last segment remembers. No later batch may prove that they were committed."""
+    """Adds the entries of a gap's batches whose offsets the last segment remembers.
+
+    No later batch may prove that they were committed.
+    """
     for stored in list(log.spool.undecided(log.key)):
         batch = RecordBatch(stored.placeholder)
         producer = producers.peek(batch.producer_id)
@@ -172,8 +181,9 @@ async def _serves_later_segments(
 def _is_worth_filling(log: LogSources, gap: range, next_copied_ms: int, decided_ms: int) -> bool:
     """Whether the journal has enough of a gap to justify new WAL files.
 
-    Once a part of a gap is tiered again, its own segment can no longer fill what follows that part. An old one has lost its WAL files to regular
-    deletions, and its segment is likely to return from a backup, so a part of it is not enough.
+    Once a part of a gap is tiered again, its own segment can no longer fill what follows that part.
+    An old one has lost its WAL files to regular deletions, and its segment is likely to return from
+    a backup, so a part of it is not enough.
     """
     if next_copied_ms <= decided_ms:
         return not log.unserved(gap)
@@ -187,7 +197,9 @@ async def _restore_entries(
     segments: Sequence[Segment],
     stand_ins: StandIns | None,
 ) -> None:
-    """Adds the entries of ordered segments that the journal cannot serve, up to the first batch for which there can be no WAL file."""
+    """Adds the entries of ordered segments that the journal cannot serve, up to the first batch for
+    which there can be no WAL file.
+    """
     stored: defaultdict[tuple[int, ...], list[bytes]] = defaultdict(list)
     for undecided in log.spool.undecided(log.key):
         stored[_likeness(RecordBatch(undecided.placeholder))].append(undecided.placeholder)

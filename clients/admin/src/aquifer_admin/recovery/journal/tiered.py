@@ -20,11 +20,13 @@ class TieredPart:
 
     Attributes:
         start_offset: The log start offset.
-        kept_offset: The first of the deleted records that were not tiered yet, and that the journal keeps for the trash.
+        kept_offset: The first of the deleted records that were not tiered yet, and that the journal
+            keeps for the trash.
         last: The last segment. It may end below the start, and then serves only for its producers.
         gaps: Offsets that are neither deleted, nor in a segment or the journal.
         awaited: The segments that it includes although their data has not arrived.
-        resumed_at: The leader epoch and offset of the journal's first entry, if a gap precedes that and belongs to this part.
+        resumed_at: The leader epoch and offset of the journal's first entry, if a gap precedes that
+            and belongs to this part.
     """
 
     start_offset: int
@@ -64,8 +66,8 @@ def find_tiered_part(
 ) -> TieredPart:
     """Finds the segments that the log continues.
 
-    Segments are uploaded concurrently, so one can be stored without its predecessor. If possible, the journal then takes over before
-    it.
+    Segments are uploaded concurrently, so one can be stored without its predecessor. If possible,
+    the journal then takes over before it.
 
     Args:
         start_offset: Earlier records are known to be deleted.
@@ -91,9 +93,11 @@ def with_awaited(
     has_journal: Callable[[range], bool],
     has_any: Callable[[range], bool],
 ) -> TieredPart:
-    """Like `find_tiered_part`, but keeps the place of a segment without data if the journal has nothing to put there.
+    """Like `find_tiered_part`, but keeps the place of a segment without data if the journal has
+    nothing to put there.
 
-    Its records can then be read as soon as it arrives. `has_any` tells whether the journal can serve any of these offsets.
+    Its records can then be read as soon as it arrives. `has_any` tells whether the journal can
+    serve any of these offsets.
     """
     part = find_tiered_part(segments, start_offset, has_journal)
     awaited, reached = [], part.released_offset
@@ -116,7 +120,10 @@ def with_awaited(
 
 
 def _without_abandoned(segments: Sequence[Segment]) -> list[Segment]:
-    """Drops segments that a leader copied before a conversion and a later leader gave up. They must not displace the journal's records."""
+    """Drops segments that a leader copied before a conversion and a later leader gave up.
+
+    They must not displace the journal's records.
+    """
     epoch, end_offset = max(map(_last_epoch_and_offset, segments), default=(0, 0))
     return [
         segment

@@ -18,7 +18,9 @@ def writer_of(file: WalFileId) -> tuple[int, int]:
 
 
 def in_order_of_arrival(files: Iterable[WalFile]) -> list[WalFile]:
-    """Sorts files by the store's clock. One broker's uploads overlap, so its files keep the order in which it filled them.
+    """Sorts files by the store's clock.
+
+    One broker's uploads overlap, so its files keep the order in which it filled them.
 
     A file that was stored under both of its names has arrived with the earlier one.
     """

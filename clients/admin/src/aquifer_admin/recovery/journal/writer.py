@@ -24,7 +24,9 @@ _MIN_TIMEOUT_S: Final = 300.0
 
 
 class GenerationWriter:
-    """Writes a generation in parts, one shard after the other. It repeats every entry that is not tiered, so it needs no earlier generation.
+    """Writes a generation in parts, one shard after the other.
+
+    It repeats every entry that is not tiered, so it needs no earlier generation.
 
     Nothing uses what is written before `finish`, and a later writer replaces it.
     """
@@ -38,7 +40,10 @@ class GenerationWriter:
         generation: int,
         floor: int,
     ) -> None:
-        """A rehearsal has no `mirror` to write. `version` is the restore's, and `floor` no lower than any stored file's epoch."""
+        """A rehearsal has no `mirror` to write.
+
+        `version` is the restore's, and `floor` no lower than any stored file's epoch.
+        """
         self._metadata = metadata
         self._mirror = mirror
         self._version = version
@@ -89,7 +94,10 @@ class GenerationWriter:
             self._part.logs.append(message)
 
     async def finish(self, read_files: pb.ReadWalFiles, *, seal: bool) -> None:
-        """Hands the journal to the coordinators. Without a `seal`, a repeat of the rebuild may still replace the generation."""
+        """Hands the journal to the coordinators.
+
+        Without a `seal`, a repeat of the rebuild may still replace the generation.
+        """
         await self.begin_shard(FIRST_SHARD)
         self._body += (NO_LOG, encode_floor(self._floor))
         self._part.read_files.CopyFrom(read_files)

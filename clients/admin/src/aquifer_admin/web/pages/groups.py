@@ -55,7 +55,9 @@ async def _group(request: web.Request) -> web.Response:
 
 
 async def _cluster(request: web.Request) -> tuple[Groups | None, dict[str, Any]]:
-    """Returns the groups of the cluster that the URL names, unless the clusters are unknown, and what both templates need."""
+    """Returns the groups of the cluster that the URL names, unless the clusters are unknown, and
+    what both templates need.
+    """
     wanted = request.query.get("cluster")
     if wanted not in (None, _APACHE_KAFKA):
         raise InvalidRequestError(f"The cluster must be `{_APACHE_KAFKA}`, or left out.")

@@ -1,4 +1,6 @@
-"""A topic: its traffic and settings, a bar for each partition, and the groups, explanations and segments of one of them."""
+"""A topic: its traffic and settings, a bar for each partition, and the groups, explanations and
+segments of one of them.
+"""
 
 import asyncio
 from collections import defaultdict

@@ -22,8 +22,8 @@ _MAX_PROBE_BYTES: Final = 100
 class OwnAddresses:
     """Sends a marked ApiVersions request to each advertised address, and sees where it arrives.
 
-    A failure proves nothing by itself, because a name may resolve only where its clients are. It counts only if the established
-    brokers reach themselves.
+    A failure proves nothing by itself, because a name may resolve only where its clients are. It
+    counts only if the established brokers reach themselves.
 
     Attributes:
         reached: The listeners whose addresses are known to work.

@@ -25,7 +25,10 @@ class OwnOffers:
         self._certificates: dict[str, tuple[object, Terms]] = {}
 
     def texts(self, reached: Collection[str]) -> list[str]:
-        """Returns the offers for the registration. What would pass its limits is left out, and so is not asked of others."""
+        """Returns the offers for the registration.
+
+        What would pass its limits is left out, and so is not asked of others.
+        """
         stated = sorted(self._terms(reached).stated)
         texts = [offer.text for offer in stated if offer.kind is not Kind.LISTENER]
         texts = [text for text in texts if len(text) <= _MAX_OFFER_BYTES and _is_plain(text)]
@@ -33,7 +36,10 @@ class OwnOffers:
         return [text for text, end in zip(texts, ends, strict=True) if end <= _MAX_STATED_BYTES]
 
     def missing(self, required: Collection[Offer], reached: Collection[str]) -> set[Offer]:
-        """Returns those of the offers that this broker does not honour. `reached` has the listeners whose addresses work."""
+        """Returns those of the offers that this broker does not honour.
+
+        `reached` has the listeners whose addresses work.
+        """
         stated, honoured = self._terms(reached)
         return {offer for offer in set(required) - stated - honoured if not self._ignores(offer)}
 

@@ -78,7 +78,9 @@ class Probation:
         await self._review()
 
     async def until_judged(self) -> None:
-        """Waits briefly for the comparison of users, which needs the registration, and until the view shows the result."""
+        """Waits briefly for the comparison of users, which needs the registration, and until the
+        view shows the result.
+        """
 
         def is_shown() -> bool:
             own = self._view.brokers.get(self._node_id)

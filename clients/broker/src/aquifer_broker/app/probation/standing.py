@@ -8,7 +8,9 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.health.offers import is_established
 
 _ABSENCE_S: Final = 60.0
-"""How long the established brokers may be away, as for a restart, before one that differed from them takes their place."""
+"""How long the established brokers may be away, as for a restart, before one that differed from
+them takes their place.
+"""
 
 
 class Standing:
@@ -22,11 +24,14 @@ class Standing:
     established, because of one of the first two exceptions below, or because no established broker
     has answered the comparison of users.
 
-    A broker that differs is held back, so that a slip in its file harms no client. Three exceptions keep the cluster going:
+    A broker that differs is held back, so that a slip in its file harms no client. Three exceptions
+    keep the cluster going:
 
-    - Only brokers that clients have used set the standard. Where there are none, every broker serves.
-    - It serves while the differing brokers outnumber the established ones, and those have become fewer. That is the second half of
-      a rolling restart. Merely adding brokers, however many, does not do it.
+    - Only brokers that clients have used set the standard. Where there are none, every broker
+      serves.
+    - It serves while the differing brokers outnumber the established ones, and those have become
+      fewer. That is the second half of a rolling restart. Merely adding brokers, however many, does
+      not do it.
     - Once established, it is never judged again, so a change of files moves nothing.
 
     The cost is that a deliberate removal looks like a mistake, so a rolling restart that removes a
@@ -53,7 +58,10 @@ class Standing:
     def judge(
         self, others: Collection[BrokerInfo], differences: Sequence[str] | None, now_s: float
     ) -> None:
-        """Takes the other live brokers, and the differences from the established ones. None means that those are not known yet."""
+        """Takes the other live brokers, and the differences from the established ones.
+
+        None means that those are not known yet.
+        """
         established = sum(map(is_established, others))
         self._most_established = max(self._most_established, established)
         if self.is_established or (established and differences is None):

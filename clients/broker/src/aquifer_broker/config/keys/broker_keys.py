@@ -45,13 +45,19 @@ _NODE: Final = (
     boolean(
         "broker.stateless",
         False,
-        "Makes this a broker without replicas or persistent data, which serves only coordinated topics. The metadata service assigns its id.",
+        (
+            "Makes this a broker without replicas or persistent data, which serves only "
+            "coordinated topics. The metadata service assigns its id."
+        ),
     ),
     define(
         "aquifer.broker.workers",
         ConfigType.INT,
         1,
-        "Number of stateless brokers to run as one unit, each on a core. Worker N adds N to every port. Limits, memory and PUTs count per worker.",
+        (
+            "Number of stateless brokers to run as one unit, each on a core. Worker N adds N to "
+            "every port. Limits, memory and PUTs count per worker."
+        ),
         validator=between(1, 64),
     ),
     optional_string(
@@ -60,8 +66,9 @@ _NODE: Final = (
     string_list(
         "listeners",
         ("PLAINTEXT://127.0.0.1:9092",),
-        "Listeners as NAME://host:port. An empty host binds all interfaces, over IPv4 and IPv6; port 0 picks a free port."
-        " Beyond loopback, a listener needs TLS and a login, or `AQUIFER_PRIVATE_NETWORK=true` in the environment.",
+        "Listeners as NAME://host:port. An empty host binds all interfaces, over IPv4 and IPv6; "
+        "port 0 picks a free port. Beyond loopback, a listener needs TLS and a login, or "
+        "`AQUIFER_PRIVATE_NETWORK=true` in the environment.",
         validator=not_empty,
     ),
     string_list(
@@ -175,12 +182,18 @@ _GROUPS: Final = (
     positive_int(
         "offsets.retention.minutes",
         10_080,
-        "How long a committed offset is kept. It stays longer while its group subscribes to the topic, or has been empty for less than this.",
+        (
+            "How long a committed offset is kept. It stays longer while its group subscribes to "
+            "the topic, or has been empty for less than this."
+        ),
     ),
     positive_long(
         "offsets.retention.check.interval.ms",
         600_000,
-        "Interval between checks for expired offsets and unused groups. A group's new coordinator waits this long before it deletes anything.",
+        (
+            "Interval between checks for expired offsets and unused groups. A group's new "
+            "coordinator waits this long before it deletes anything."
+        ),
     ),
 )
 

@@ -41,7 +41,10 @@ CONNECTION_DEFINITIONS: Final = (
     positive_int(
         _CONNECTIONS,
         INT_MAX,
-        "Maximum number of connections, capped at half the open file limit. The prefix `listener.name.<listener>.` limits one listener.",
+        (
+            "Maximum number of connections, capped at half the open file limit. The prefix "
+            "`listener.name.<listener>.` limits one listener."
+        ),
         dynamic=True,
     ),
     non_negative_int(
@@ -53,14 +56,20 @@ CONNECTION_DEFINITIONS: Final = (
     string(
         _OVERRIDES,
         "",
-        "Replaces `max.connections.per.ip` for some addresses or host names, as in `app.example.com:100,10.0.0.1:200,::1:50`.",
+        (
+            "Replaces `max.connections.per.ip` for some addresses or host names, as in "
+            "`app.example.com:100,10.0.0.1:200,::1:50`."
+        ),
         validator=_check_overrides,
         dynamic=True,
     ),
     non_negative_int(
         _RATE,
         INT_MAX,
-        "Maximum new connections per second; further ones wait. The prefix `listener.name.<listener>.` limits one listener.",
+        (
+            "Maximum new connections per second; further ones wait. The prefix "
+            "`listener.name.<listener>.` limits one listener."
+        ),
         dynamic=True,
     ),
 )

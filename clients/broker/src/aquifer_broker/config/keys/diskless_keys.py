@@ -25,8 +25,9 @@ DISKLESS_DEFINITIONS: Final = (
         PUTS_PER_SECOND,
         ConfigType.DOUBLE,
         4.0,
-        "Maximum uploads per second of WAL files that are not full, while producers keep up. Higher values lower latency and raise cost."
-        " Use 1000 for a store whose requests are free: the broker then finds its own pace.",
+        "Maximum uploads per second of WAL files that are not full, while producers keep up. "
+        "Higher values lower latency and raise cost. Use 1000 for a store whose requests are "
+        "free: the broker then finds its own pace.",
         validator=between(1, 1000),
         dynamic=True,
     ),
@@ -34,9 +35,10 @@ DISKLESS_DEFINITIONS: Final = (
         MAX_PUTS_PER_SECOND,
         ConfigType.DOUBLE,
         None,
-        "Maximum uploads per second of WAL files that are not full, when producers fall behind."
-        f" Defaults to `{PUTS_PER_SECOND}` if that is set, and otherwise to {DEFAULT_CAP_PER_S:g},"
-        f" or {DEFAULT_HIGHER_CAP_PER_S:g} for a producer with one request in flight, or with a request for each of many partitions.",
+        "Maximum uploads per second of WAL files that are not full, when producers fall behind. "
+        f"Defaults to `{PUTS_PER_SECOND}` if that is set, and otherwise to {DEFAULT_CAP_PER_S:g}, "
+        f"or {DEFAULT_HIGHER_CAP_PER_S:g} for a producer with one request in flight, or with a "
+        "request for each of many partitions.",
         validator=between(1, 1000),
         dynamic=True,
     ),
@@ -50,12 +52,18 @@ DISKLESS_DEFINITIONS: Final = (
     positive_long(
         "diskless.wal.buffer.bytes",
         64 << 20,
-        "Memory for batches until they are uploaded; producers wait when it is full, or earlier if the store is slow. Leader-based and coordinated topics each get this much.",
+        (
+            "Memory for batches until they are uploaded; producers wait when it is full, or "
+            "earlier if the store is slow. Leader-based and coordinated topics each get this much."
+        ),
     ),
     positive_long(
         "diskless.cache.bytes",
         4 << 30,
-        "Disk space for cached WAL files, in `diskless.cache` under the first online log dir. The newest 64 MiB are in memory.",
+        (
+            "Disk space for cached WAL files, in `diskless.cache` under the first online log dir. "
+            "The newest 64 MiB are in memory."
+        ),
     ),
     positive_long(
         "diskless.segment.ms",
@@ -73,13 +81,19 @@ DISKLESS_DEFINITIONS: Final = (
     string_list(
         "diskless.storage.endpoints",
         (),
-        "Storage replicas in this broker's zone, preferred for WAL files. Otherwise the storage plugin's endpoints are used.",
+        (
+            "Storage replicas in this broker's zone, preferred for WAL files. Otherwise the "
+            "storage plugin's endpoints are used."
+        ),
     ),
 )
 
 
 def derived_diskless_values(given: Container[str]) -> dict[str, Any]:
-    """The defaults that depend on which keys are set. A maximum of 0, which nobody can set, selects the default caps."""
+    """The defaults that depend on which keys are set.
+
+    A maximum of 0, which nobody can set, selects the default caps.
+    """
     if PUTS_PER_SECOND in given or MAX_PUTS_PER_SECOND in given:
         return {}
     return {MAX_PUTS_PER_SECOND: 0.0}

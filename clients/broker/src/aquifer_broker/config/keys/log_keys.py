@@ -39,7 +39,10 @@ LOG_DEFINITIONS: Final = (
     string_list(
         "log.dirs",
         (),
-        "Directories that hold the logs. A broker with disks needs at least one. A stateless broker uses them as scratch space, and defaults to a temporary directory.",
+        (
+            "Directories that hold the logs. A broker with disks needs at least one. A stateless "
+            "broker uses them as scratch space, and defaults to a temporary directory."
+        ),
         aliases=("log.dir",),
         validator=not_empty,
     ),
@@ -101,6 +104,9 @@ LOG_DEFINITIONS: Final = (
     positive_int(
         "producer.id.expiration.ms",
         86_400_000,
-        "Time after which the state of an inactive producer expires. Coordinated topics use the coordinator's setting instead.",
+        (
+            "Time after which the state of an inactive producer expires. Coordinated topics use "
+            "the coordinator's setting instead."
+        ),
     ),
 )

@@ -27,7 +27,10 @@ OAUTH_DEFINITIONS: Final = (
         "sasl.oauthbearer.jwks.endpoint.refresh.ms",
         ConfigType.LONG,
         3_600_000,
-        "Interval between reads of the signing keys (at most 5 s for a file). A withdrawn key can stay valid this long.",
+        (
+            "Interval between reads of the signing keys (at most 5 s for a file). A withdrawn key "
+            "can stay valid this long."
+        ),
         validator=at_least(100),
     ),
     positive_long(
@@ -78,7 +81,9 @@ OAUTH_DEFINITIONS: Final = (
         validator=one_of(*_VALIDATORS),
     ),
 )
-"""Each of these keys also takes the prefixes `listener.name.<listener>.` and `listener.name.<listener>.oauthbearer.`."""
+"""Each of these keys also takes the prefixes `listener.name.<listener>.` and
+`listener.name.<listener>.oauthbearer.`.
+"""
 
 HANDLER_KEY: Final = "sasl.server.callback.handler.class"
 HANDLERS: Final = (

@@ -39,7 +39,10 @@ REMOTE_DEFINITIONS: Final = (
         "remote.log.metadata.manager.class.name",
         ConfigType.CLASS,
         None,
-        f"Dotted path of the RemoteLogMetadataManager class; `{GRPC_METADATA_MANAGER}` uses PostgreSQL. If unset, segment metadata is kept in an internal topic.",
+        (
+            f"Dotted path of the RemoteLogMetadataManager class; `{GRPC_METADATA_MANAGER}` uses "
+            "PostgreSQL. If unset, segment metadata is kept in an internal topic."
+        ),
         validator=not_empty,
     ),
     define(

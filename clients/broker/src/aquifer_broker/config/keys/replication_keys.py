@@ -17,7 +17,10 @@ RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSe
 REPLICATION_DEFINITIONS: Final = (
     optional_string(
         "inter.broker.listener.name",
-        "The listener that other brokers connect to. Defaults to the first listener or, without SASL and an authorizer, a copy of it on a free port.",
+        (
+            "The listener that other brokers connect to. Defaults to the first listener or, "
+            "without SASL and an authorizer, a copy of it on a free port."
+        ),
     ),
     string(
         "ssl.endpoint.identification.algorithm",
@@ -54,11 +57,17 @@ REPLICATION_DEFINITIONS: Final = (
     non_negative_long(
         "aquifer.shutdown.isr.wait.ms",
         0,
-        "How long a broker delays its shutdown while leaving would take a partition below `min.insync.replicas`. Add it to your supervisor's kill timeout.",
+        (
+            "How long a broker delays its shutdown while leaving would take a partition below "
+            "`min.insync.replicas`. Add it to your supervisor's kill timeout."
+        ),
     ),
     optional_string(
         "replica.selector.class",
-        f"`{RACK_AWARE_SELECTOR}` sends consumers to an in-sync replica in their `client.rack`. By default they read from the leader.",
+        (
+            f"`{RACK_AWARE_SELECTOR}` sends consumers to an in-sync replica in their "
+            "`client.rack`. By default they read from the leader."
+        ),
         validator=one_of(RACK_AWARE_SELECTOR),
     ),
     positive_long(
@@ -76,7 +85,10 @@ REPLICATION_DEFINITIONS: Final = (
     positive_long(
         "aquifer.reassignment.throttled.rate",
         LONG_MAX,
-        "Bytes per second, in each direction, for the out-of-sync replicas that a reassignment adds. `aquifer rebalance` sets it.",
+        (
+            "Bytes per second, in each direction, for the out-of-sync replicas that a "
+            "reassignment adds. `aquifer rebalance` sets it."
+        ),
         dynamic=True,
     ),
 )

@@ -69,13 +69,19 @@ LISTENER_DEFINITIONS: Final = (
     string(
         "ssl.client.auth",
         "none",
-        "Whether clients must present a certificate: `none`, `requested` or `required`. On a SASL_SSL listener it needs the listener's prefix.",
+        (
+            "Whether clients must present a certificate: `none`, `requested` or `required`. On a "
+            "SASL_SSL listener it needs the listener's prefix."
+        ),
         validator=one_of("none", "requested", "required"),
     ),
     string(
         "ssl.principal.mapping.rules",
         "DEFAULT",
-        "Rules that turn a certificate's subject into a user name: `RULE:pattern/replacement/[LU]` or `DEFAULT`, separated by commas.",
+        (
+            "Rules that turn a certificate's subject into a user name: "
+            "`RULE:pattern/replacement/[LU]` or `DEFAULT`, separated by commas."
+        ),
     ),
     string_list(
         "sasl.enabled.mechanisms",
@@ -106,7 +112,10 @@ LISTENER_DEFINITIONS: Final = (
     non_negative_long(
         MAX_REAUTH,
         0,
-        "Maximum lifetime of a SASL session (KIP-368); with 0, only a token's expiry ends it. The prefix `listener.name.<listener>.<mechanism>.` limits one mechanism.",
+        (
+            "Maximum lifetime of a SASL session (KIP-368); with 0, only a token's expiry ends it. "
+            "The prefix `listener.name.<listener>.<mechanism>.` limits one mechanism."
+        ),
     ),
 )
 """Each of these keys also takes the prefix `listener.name.<listener>.`."""
@@ -116,7 +125,10 @@ SECURITY_DEFINITIONS: Final = (
     *OAUTH_DEFINITIONS,
     optional_string(
         "sasl.jaas.config",
-        "JAAS line with PLAIN's users, the inter-broker login or an identity provider's trust store. It needs the prefix `listener.name.<listener>.<mechanism>.`.",
+        (
+            "JAAS line with PLAIN's users, the inter-broker login or an identity provider's trust "
+            "store. It needs the prefix `listener.name.<listener>.<mechanism>.`."
+        ),
         sensitive=True,
     ),
     optional_string(

@@ -25,7 +25,10 @@ SUITE_DEFINITIONS: Final = (
     ),
     optional_string(
         "aquifer.read.replica.of",
-        "Makes this broker a read replica of the cluster with this id. `auto` selects the only cluster that uses `remote.log.metadata.endpoints`.",
+        (
+            "Makes this broker a read replica of the cluster with this id. `auto` selects the "
+            "only cluster that uses `remote.log.metadata.endpoints`."
+        ),
     ),
     string(
         "aquifer.read.replica.topics",
@@ -35,7 +38,10 @@ SUITE_DEFINITIONS: Final = (
     boolean(
         "aquifer.allow.unprotected.copies",
         False,
-        "Accepts that the topics of a link or read replica lose the protection of their source's ACLs. Otherwise only an authorizer with an ACL lets a client read them.",
+        (
+            "Accepts that the topics of a link or read replica lose the protection of their "
+            "source's ACLs. Otherwise only an authorizer with an ACL lets a client read them."
+        ),
     ),
     string(
         "aquifer.broker.log.service.listener",

@@ -203,7 +203,11 @@ class GroupCache:
         entry.version, entry.unconfirmed_version = stored.version, None
 
     async def _try_put(self, entry: Entry, stored: StoredGroup) -> bool:
-        """Writes the group once. Returns False if a broker has registered meanwhile. The view then shows that broker, and the write may be retried."""
+        """Writes the group once.
+
+        Returns False if a broker has registered meanwhile. The view then shows that broker, and the
+        write may be retried.
+        """
         self._check_cached(entry)
         coordination = self._placement.coordination(entry.group_id)
         try:

@@ -30,7 +30,9 @@ class Pattern:
 
 
 class TopicPatterns:
-    """Matches regexes against topic names, once for each topic. Groups share a pattern for as long as one of them holds it.
+    """Matches regexes against topic names, once for each topic.
+
+    Groups share a pattern for as long as one of them holds it.
 
     Attributes:
         version: Changes when a topic is created, deleted or extended.
@@ -74,7 +76,11 @@ class TopicPatterns:
             pattern.tested = names
 
     async def _match(self, regex: str, names: Iterable[str], is_new: bool) -> set[str]:
-        """Returns the matching names. It works in short turns, one at a time, and after a full turn leaves the loop to others for as long."""
+        """Returns the matching names.
+
+        It works in short turns, one at a time, and after a full turn leaves the loop to others for
+        as long.
+        """
         pending, matching, used_s = list(names), set[str](), 0.0
         while True:
             async with self._turn:

@@ -46,7 +46,10 @@ _MEMBERS_PER_PAUSE_MS: Final = 50
 
 
 class GroupCoordinator:
-    """Coordinates the classic groups that hash to this broker, and their offsets. `UnifiedCoordinator` makes the groups durable."""
+    """Coordinates the classic groups that hash to this broker, and their offsets.
+
+    `UnifiedCoordinator` makes the groups durable.
+    """
 
     _is_durable = False
 
@@ -256,7 +259,9 @@ class GroupCoordinator:
     def check_transactional_commit(
         self, group_id: str, identity: MemberIdentity, generation_id: int
     ) -> ErrorCode:
-        """Validates the member of a TxnOffsetCommit, which may name none and may commit during a rebalance (KIP-447)."""
+        """Validates the member of a TxnOffsetCommit, which may name none and may commit during a
+        rebalance (KIP-447).
+        """
         error = self._check_commit(group_id, identity, generation_id)
         if error is ErrorCode.group_max_size_reached:
             return error
@@ -298,10 +303,13 @@ class GroupCoordinator:
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes the offsets of some partitions, or of all for None. Call it inside `writing`, with the coordination taken before the decision.
+        """Deletes the offsets of some partitions, or of all for None.
+
+        Call it inside `writing`, with the coordination taken before the decision.
 
         Raises:
-            UnavailableError, TimeoutError: they could not be deleted, or brokers have registered meanwhile.
+            UnavailableError, TimeoutError: they could not be deleted, or brokers have registered
+                meanwhile.
             GroupRefusedError: this broker has lost the group meanwhile.
         """
         await self._writes.delete(group_id, partitions, coordination)

@@ -124,7 +124,10 @@ class Group:
             self._after_save.append((self.unsaved, then))
 
     def saved(self, record: GroupRecord, error: ErrorCode, now_ms: int) -> None:
-        """Records the outcome of writing `record`. A failure fails all responses that wait, and leaves `unsaved` for a retry."""
+        """Records the outcome of writing `record`.
+
+        A failure fails all responses that wait, and leaves `unsaved` for a retry.
+        """
         count = len(self._after_save)
         if error is ErrorCode.none and record is self.unsaved:
             self.unsaved = None
@@ -288,7 +291,10 @@ class Group:
         self.checkpoint(now_ms, answer)
 
     def _keeps_assignment(self, member: Member, subscription: bytes) -> bool:
-        """Whether a restarted static member needs no rebalance. A restart changes its metadata, so only the protocol and the topics count."""
+        """Whether a restarted static member needs no rebalance.
+
+        A restart changes its metadata, so only the protocol and the topics count.
+        """
         name = self.protocol_name
         if self.members.select_protocol(name) != name:
             return False
@@ -296,7 +302,10 @@ class Group:
         return not is_consumer or has_same_topics(subscription, member.metadata(name))
 
     def _returned_static(self, member: Member, request: JoinRequest) -> JoinResult:
-        """The JoinGroup response for a restarted static member, in the same generation. A leader skips assignment if it supports that (KIP-814)."""
+        """The JoinGroup response for a restarted static member, in the same generation.
+
+        A leader skips assignment if it supports that (KIP-814).
+        """
         is_leader = member.member_id == self.members.leader_id
         result = self._current_generation(member)
         if not is_leader:
@@ -467,7 +476,10 @@ class Group:
         self._complete_join_if_all_here(now_ms)
 
     def _complete_join_if_all_here(self, now_ms: int) -> None:
-        """Ends the join phase once all members have joined. A new group still waits out its initial delay, since more are likely to join."""
+        """Ends the join phase once all members have joined.
+
+        A new group still waits out its initial delay, since more are likely to join.
+        """
         if self._initial_remaining_ms is None and self.members.all_joined:
             self._complete_join(now_ms)
 

@@ -171,5 +171,8 @@ class Member:
 
     @property
     def may_expire(self) -> bool:
-        """Whether the session can time out. A member that waits for a response cannot send heartbeats, so it expires only if it is new."""
+        """Whether the session can time out.
+
+        A member that waits for a response cannot send heartbeats, so it expires only if it is new.
+        """
         return self.is_new or (self.join_reply is None and self.sync_reply is None)

@@ -33,7 +33,8 @@ class OffsetWriteLocks:
     async def of(
         self, group_id: str, partitions: Collection[tuple[str, int]] | None
     ) -> AsyncIterator[None]:
-        """Locks the offsets of some partitions, or of the whole group for None, once earlier writers of those have finished.
+        """Locks the offsets of some partitions, or of the whole group for None, once earlier
+        writers of those have finished.
 
         Raises:
             TimeoutError: they took longer than a call may take.

@@ -39,7 +39,8 @@ _STALLED: Final = CommitResult(
     "too many batches wait for this partition's batch coordinator; see `aquifer status`",
 )
 _STALLED_IN_DOUBT: Final = _STALLED._replace(error=ErrorCode.request_timed_out)
-# Covers a standby's takeover. Some clients retry only a few times, and a retry without a producer id can be a duplicate.
+# Covers a standby's takeover. Some clients retry only a few times, and a retry without a producer
+# id can be a duplicate.
 _PATIENCE_S: Final = 15.0
 # The coordinator may read each one from the database, and they must fit a request.
 _MAX_TRANSACTIONAL_IDS: Final = 1024
@@ -49,7 +50,9 @@ _MESSAGES: Final[dict[int, str]] = {
     ErrorCode.unknown_topic_or_partition: "the batch coordinator has no log of this partition",
     ErrorCode.request_timed_out: "the WAL file is too old to commit; the batch may or may not be in the log",
     ErrorCode.kafka_storage_error: "an earlier batch of this producer was not committed; retry",
-    ErrorCode.not_enough_replicas: "the database lacks a part of this partition's journal or producers; see `aquifer status`",
+    ErrorCode.not_enough_replicas: (
+        "the database lacks a part of this partition's journal or producers; see `aquifer status`"
+    ),
     ErrorCode.out_of_order_sequence_number: "the batch does not continue the producer's sequence",
     ErrorCode.invalid_producer_epoch: "the transaction has ended or timed out, or a newer producer has its id",
     ErrorCode.invalid_producer_id_mapping: "the producer does not hold this transactional id",
@@ -107,12 +110,16 @@ class _Pending:
 
 
 class CoordinatorCommitter:
-    """Commits the batches of one shard, as a `Committer` does. One request is in flight; the batches that arrive meanwhile share the next.
+    """Commits the batches of one shard, as a `Committer` does.
 
-    After a failure it sends empty requests until one succeeds, so that no more batches get an unknown outcome.
-    `on_committed` is called with a log's key and the offset after each committed batch.
+    One request is in flight; the batches that arrive meanwhile share the next.
 
-    `max_stalled` returns the shard's share of the WAL buffer, in batches. The shard may exceed it for a second.
+    After a failure it sends empty requests until one succeeds, so that no more batches get an
+    unknown outcome. `on_committed` is called with a log's key and the offset after each committed
+    batch.
+
+    `max_stalled` returns the shard's share of the WAL buffer, in batches. The shard may exceed it
+    for a second.
     """
 
     def __init__(
@@ -144,7 +151,9 @@ class CoordinatorCommitter:
         return self._failing_since_s < inf
 
     def refusal(self) -> CommitResult | None:
-        """Returns the error for new batches after a long outage, or while a shard that is down or slow has its share of the buffer."""
+        """Returns the error for new batches after a long outage, or while a shard that is down or
+        slow has its share of the buffer.
+        """
         if self.is_failing and self._loop.time() >= self._failing_since_s + _PATIENCE_S:
             return CommitResult(ErrorCode.kafka_storage_error, self._failure)
         if (self._is_stalled or self.is_failing) and len(self._pending) >= self._max_stalled():
@@ -200,7 +209,9 @@ class CoordinatorCommitter:
             self._shedding, self._is_stalled = None, False
 
     def _shed(self) -> None:
-        """Fails the newest batches beyond the shard's share, because other shards' batches may be waiting for their room."""
+        """Fails the newest batches beyond the shard's share, because other shards' batches may be
+        waiting for their room.
+        """
         self._shedding, self._is_stalled = None, True
         in_flight, max_stalled = set(self._in_flight), self._max_stalled()
         for pending in reversed(tuple(self._pending.values())):

@@ -36,7 +36,10 @@ class EndOffsets:
         )
 
     async def of(self, keys: Iterable[LogKey]) -> Mapping[LogKey, int]:
-        """Returns end offsets that cover every acknowledged batch. Logs that the coordinator cannot vouch for are left out."""
+        """Returns end offsets that cover every acknowledged batch.
+
+        Logs that the coordinator cannot vouch for are left out.
+        """
         call = self._next
         call.keys.update(keys)
         self.loop.wake()

@@ -69,7 +69,10 @@ class FollowedLog:
         return _position((self.key, offset, version, self.proposal()))
 
     def proposal(self) -> Bounds | None:
-        """The bounds to propose, if the journal lacks them. Any tail may raise the log start; the rest is up to the home."""
+        """The bounds to propose, if the journal lacks them.
+
+        Any tail may raise the log start; the rest is up to the home.
+        """
         recorded, partition = self.journal_bounds, self.partition
         if recorded is None:
             return Bounds(partition.leader_epoch) if partition.is_assigned_leader else None
@@ -88,7 +91,10 @@ class FollowedLog:
         return None if bounds is recorded else bounds
 
     async def restart(self, bounds: Bounds, bootstrap: RemoteBootstrap) -> None:
-        """Empties the tail, so that it continues after the released records. Call only before the partition is ready."""
+        """Empties the tail, so that it continues after the released records.
+
+        Call only before the partition is ready.
+        """
         start, released = bounds.log_start_offset, bounds.released_offset
         if released > start:
             await bootstrap(
@@ -151,7 +157,10 @@ class FollowedLog:
             raise DivergedError(f"the journal has gone back from {journal_bounds} to {bounds}")
 
     def _continuation(self, update: Update) -> bytes:
-        """The entries that follow the tail. Empty if the update answers the position of an earlier tail, and would leave a gap."""
+        """The entries that follow the tail.
+
+        Empty if the update answers the position of an earlier tail, and would leave a gap.
+        """
         log = self.log
         offset = log.log_end_offset - self._is_unverified
         entries = list(

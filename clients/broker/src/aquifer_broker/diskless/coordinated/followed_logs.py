@@ -104,11 +104,18 @@ class FollowedLogs:
 
     @property
     def _is_down(self) -> bool:
-        """Whether callers should fail at once. Otherwise uploads, retention and loads would wait for the owner in slots that all shards share."""
+        """Whether callers should fail at once.
+
+        Otherwise uploads, retention and loads would wait for the owner in slots that all shards
+        share.
+        """
         return self.is_failing and self._now_s() >= self._followed_s + _DOWN_AFTER_S
 
     async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
-        """Waits until tails have every batch that was acknowledged before the call. Returns the partitions that do not."""
+        """Waits until tails have every batch that was acknowledged before the call.
+
+        Returns the partitions that do not.
+        """
         if self._is_down:
             return set(partitions)
         keys = {log_key(tip.topic_id, tip.partition): tip for tip in partitions}
@@ -122,7 +129,10 @@ class FollowedLogs:
         return {tip for key, tip in keys.items() if key not in checks or not checks[key]()}
 
     def _expect(self, key: LogKey, end_offset: int) -> Callable[[], bool]:
-        """Asks for an update of a tail, because only that shows the log start. Returns the test for it and for an end offset."""
+        """Asks for an update of a tail, because only that shows the log start.
+
+        Returns the test for it and for an end offset.
+        """
         request = self._session.requests + 1
         if (followed := self._logs.get(key)) is not None:
             followed.wanted_in = request
@@ -130,7 +140,10 @@ class FollowedLogs:
         return partial(self._has_reached, key, end_offset, request)
 
     def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
-        """Makes fetches wait for a batch that its producer is about to be told of. Its entry may reach the tail later."""
+        """Makes fetches wait for a batch that its producer is about to be told of.
+
+        Its entry may reach the tail later.
+        """
         followed = self._logs.get(key)
         if followed is not None and end_offset > (log := followed.log).acknowledged_end:
             log.acknowledged_end = end_offset
@@ -251,7 +264,9 @@ class FollowedLogs:
                 self._mark_dirty(followed.key)
 
     async def _follow(self) -> None:
-        """Asks for updates. The loop then rests, unless a consumer or a change of the tails may need the next ones at once."""
+        """Asks for updates. The loop then rests, unless a consumer or a change of the tails may
+        need the next ones at once.
+        """
         resting, may_rest = self._readers.resting, False
         try:
             if not (self._logs or self._session.has_news):
@@ -273,7 +288,10 @@ class FollowedLogs:
             self._progress.wake()
 
     async def _resume(self) -> None:
-        """Ends a rest, and returns once the tails have what they missed. An owner that does not answer delays only the first callers."""
+        """Ends a rest, and returns once the tails have what they missed.
+
+        An owner that does not answer delays only the first callers.
+        """
         resting = self._readers.resting
         self._follower.wake()
         try:
@@ -325,7 +343,9 @@ class FollowedLogs:
                 self._pause(followed, None)
 
     def _pause(self, followed: FollowedLog, restart_at: Bounds | None) -> None:
-        """Takes a tail out of the session while it restarts from remote storage or backs off, so that it holds up no other."""
+        """Takes a tail out of the session while it restarts from remote storage or backs off, so
+        that it holds up no other.
+        """
 
         async def work() -> None:
             try:

@@ -1,4 +1,6 @@
-"""Gives each shard of the journal its own commits and its own session, so that a slow one delays only its partitions."""
+"""Gives each shard of the journal its own commits and its own session, so that a slow one delays
+only its partitions.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -36,7 +38,9 @@ class ShardSession(NamedTuple):
 
 
 class ShardSessions:
-    """Implements `Committer` for all shards, and follows their journals. A shard costs nothing until this broker uses it.
+    """Implements `Committer` for all shards, and follows their journals.
+
+    A shard costs nothing until this broker uses it.
 
     Its loops begin once `may_start` is set, and end with `tasks`.
     """
@@ -54,7 +58,9 @@ class ShardSessions:
         downloads: WalDownloads,
         max_stalled_batches: int,
     ) -> None:
-        """Shards whose owners are down or slow keep about `max_stalled_batches` together, so that the others have room in the WAL buffer."""
+        """Shards whose owners are down or slow keep about `max_stalled_batches` together, so that
+        the others have room in the WAL buffer.
+        """
         self.may_start: Final = asyncio.Event()
         self._clients = clients
         self._shard_of = partial(shard_of, view)

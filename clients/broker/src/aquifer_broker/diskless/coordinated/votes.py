@@ -25,10 +25,13 @@ _HOLD_S: Final = 30.0
 
 
 class CoordinatorVotes:
-    """Probes all coordinators while this broker's calls fail or any broker has a vote. The owner enters `loop`.
+    """Probes all coordinators while this broker's calls fail or any broker has a vote.
 
-    A broker votes against a coordinator only while it reaches another. The metadata service counts the votes. Unless the
-    coordinator owns a shard or is needed, a vote outlasts the fault, so that no shard returns to a path that comes and goes.
+    The owner enters `loop`.
+
+    A broker votes against a coordinator only while it reaches another. The metadata service counts
+    the votes. Unless the coordinator owns a shard or is needed, a vote outlasts the fault, so that
+    no shard returns to a path that comes and goes.
 
     Attributes:
         announce: Set by the owner; puts the addresses into this broker's registration.

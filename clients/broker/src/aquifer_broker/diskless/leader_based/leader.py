@@ -55,7 +55,9 @@ _Commits = Sequence[tuple[CommitRequest, Coordinates]]
 
 
 class CommitHandler:
-    """Serves commit requests. One task appends the batches of a request. A batch that has to wait gets its own, so it delays no other.
+    """Serves commit requests. One task appends the batches of a request.
+
+    A batch that has to wait gets its own, so it delays no other.
 
     Every batch gets its result as soon as it has one.
     """
@@ -105,7 +107,10 @@ class CommitHandler:
     async def _serve(
         self, sender: int, commits: _Commits, *, may_wait: bool
     ) -> list[asyncio.Task[None]]:
-        """Appends in order and awaits replication. Returns the tasks of the batches that could not be appended at once."""
+        """Appends in order and awaits replication.
+
+        Returns the tasks of the batches that could not be appended at once.
+        """
         replication, alone = PendingCommits(_REPLICATION_TIMEOUT_S), []
         produced_bytes: Counter[str] = Counter()
         # A follower's fetch completes a commit, but the result belongs to the commit's trace.

@@ -59,7 +59,8 @@ class _Spill:
 class WalCache:
     """Holds verified batches, is never synced, and evicts the oldest bytes.
 
-    The disk belongs to the logs. Of the space that they leave, the cache keeps a reserve free and takes at most half of the rest.
+    The disk belongs to the logs. Of the space that they leave, the cache keeps a reserve free and
+    takes at most half of the rest.
 
     Attributes:
         size_bytes: The size of the cache's files on disk.
@@ -128,7 +129,9 @@ class WalCache:
         return None
 
     def on_log_grown(self, size_bytes: int) -> None:
-        """Frees space in step with appends to the logs, which may fill a small disk faster than a periodic check notices."""
+        """Frees space in step with appends to the logs, which may fill a small disk faster than a
+        periodic check notices.
+        """
         self._unchecked_bytes += size_bytes
         if self._spills and self._unchecked_bytes >= _CHECK_EVERY_BYTES:
             self.give_way()
@@ -146,7 +149,9 @@ class WalCache:
             )
 
     def retain(self, oldest_epoch: int, floor: int) -> None:
-        """Evicts WAL files of earlier epochs. Those above the WAL floor stay in memory, since they can still be committed.
+        """Evicts WAL files of earlier epochs.
+
+        Those above the WAL floor stay in memory, since they can still be committed.
 
         Also closes all descriptors, so that files which were deleted from outside free their space.
         """
@@ -178,7 +183,10 @@ class WalCache:
         return extent, data
 
     def _free_memory(self) -> None:
-        """Moves the oldest extents to disk, a few more than needed so that they share a write. The newest stays for its readers."""
+        """Moves the oldest extents to disk, a few more than needed so that they share a write.
+
+        The newest stays for its readers.
+        """
         self.give_way()
         max_bytes = min(_MAX_FILE_BYTES, self._limit_bytes // _MIN_FILES)
         while self._memory_bytes > _MEMORY_BYTES - _MEMORY_BYTES // 64:
@@ -201,7 +209,10 @@ class WalCache:
     def _try_disk(
         self, taken: list[tuple[_Extent, memoryview]], size_bytes: int, max_bytes: int
     ) -> bool:
-        """Writes extents to disk, if they fit. After a disk error the files are deleted, leaving the space to the logs."""
+        """Writes extents to disk, if they fit.
+
+        After a disk error the files are deleted, leaving the space to the logs.
+        """
         if size_bytes > self._limit_bytes:
             return False
         self._shrink_to(self._limit_bytes - size_bytes)

@@ -30,14 +30,19 @@ _MAX_SPARSENESS: Final = 4
 # Lets the file's producers and consumers be served first. Neither waits for this delay.
 _AHEAD_DELAY_S: Final = 0.1
 _MAX_FILES_AHEAD: Final = 512
-"""The most files that are prefetched at once. Further files are downloaded on demand, so that fetches do not queue behind prefetches."""
+"""The most files that are prefetched at once. Further files are downloaded on demand, so that
+fetches do not queue behind prefetches.
+"""
 
 Failure = AquiferError | TimeoutError
 
 
 @dataclass(slots=True, eq=False)
 class Download:
-    """The batches of one file that were requested before its task began. A result is None until then, and if it was cancelled."""
+    """The batches of one file that were requested before its task began.
+
+    A result is None until then, and if it was cancelled.
+    """
 
     cause: ReadCause | None
     results: dict[Coordinates, Buffer | Failure | None] = field(default_factory=dict)
@@ -55,7 +60,10 @@ class _Range:
 
 
 class WalDownloads:
-    """Downloads from one store. The downloads of one file take turns, and each serves all requests that have arrived."""
+    """Downloads from one store.
+
+    The downloads of one file take turns, and each serves all requests that have arrived.
+    """
 
     def __init__(self, store: WalStore, cache: WalCache, tasks: TaskOwner) -> None:
         self._store = store

@@ -106,7 +106,9 @@ class Materialiser:
         }
 
     async def _download(self, segment: WalBatches, batches: range) -> bytes:
-        """Downloads batches. It stops before one that was cached or cannot be read, and raises if it cannot read the first."""
+        """Downloads batches. It stops before one that was cached or cannot be read, and raises if
+        it cannot read the first.
+        """
         self._check_local(segment, batches.start)
         _, first = next(segment.stored(batches))
         if isinstance(report := self._reports.get(first), AquiferError):
@@ -125,7 +127,9 @@ class Materialiser:
     async def _keep_report(
         self, segment: WalBatches, number: int, stored: Coordinates, failure: Failure
     ) -> None:
-        """Caches a failed read's error, which fetches get for a while instead of asking the store and the metadata again."""
+        """Caches a failed read's error, which fetches get for a while instead of asking the store
+        and the metadata again.
+        """
         try:
             await self._report(segment, number, failure)
         except AquiferError as error:
@@ -155,7 +159,11 @@ class Materialiser:
         raise RemoteStorageUnavailableError(message) from error
 
     def _note_loss(self, segment: WalBatches, number: int, cause: str) -> None:
-        """Records an unreadable batch. A loss that an operator has accepted takes effect only now, so that a file that was put back is still read."""
+        """Records an unreadable batch.
+
+        A loss that an operator has accepted takes effect only now, so that a file that was put back
+        is still read.
+        """
         log, last_offset = self._log, segment.offsets[number + 1] - 1
         lost = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
         if last_offset < log.log_start_offset:

@@ -147,7 +147,10 @@ class ConfigAlteration:
         return after
 
     def _list_defaults(self) -> dict[str, str]:
-        """The lists that a change starts from. Starting from the built-in `delete` would apply retention to a topic compacted by default."""
+        """The lists that a change starts from.
+
+        Starting from the built-in `delete` would apply retention to a topic compacted by default.
+        """
         policy = config_text(self._services.config.log_defaults.cleanup_policy) or ""
         return {"cleanup.policy": policy, "log.cleanup.policy": policy}
 

@@ -57,7 +57,8 @@ def resource_type(resource: Any) -> ResourceType:
         return ResourceType(resource.resource_type)
     except ValueError:
         raise InvalidRequestError(
-            f"unsupported resource type {resource.resource_type}: use topic (2), broker (4), broker logger (8) or group (32)"
+            f"unsupported resource type {resource.resource_type}: use topic (2), broker (4), "
+            "broker logger (8) or group (32)"
         ) from None
 
 

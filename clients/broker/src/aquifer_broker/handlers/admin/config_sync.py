@@ -25,7 +25,8 @@ def is_sync(changes: Sequence[ConfigChange], before: Mapping[str, str]) -> bool:
 
 
 def check_sync(before: Mapping[str, str], after: Mapping[str, str]) -> None:
-    """Raises `InvalidConfigurationError` if a sync would end tiering, diskless writes or a recovery's pause, or begin or cancel a conversion.
+    """Raises `InvalidConfigurationError` if a sync would end tiering, diskless writes or a
+    recovery's pause, or begin or cancel a conversion.
 
     A source that once left tiering carries `remote.log.delete.on.disable=true`, with which the
     target's remote data would be deleted.

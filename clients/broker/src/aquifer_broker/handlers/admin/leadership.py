@@ -112,7 +112,10 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
     def _answer_here(
         self, call: Call, key: _Key, target: Sequence[int] | None, may_resize: bool
     ) -> _Entry | None:
-        """Answers what needs no metadata service. A partition without replicas accepts those that it shows, so tools can repeat them."""
+        """Answers what needs no metadata service.
+
+        A partition without replicas accepts those that it shows, so tools can repeat them.
+        """
         if target is None:
             return None
         if not target:

@@ -92,7 +92,10 @@ class DescribeLogDirsHandler(ApiHandler):
         return {"error_code": ErrorCode.none, "results": results}
 
     def _is_home(self, tail: Log) -> bool:
-        """Whether this broker is a tail's home. Tools add up the sizes, so only its home reports a coordinated partition."""
+        """Whether this broker is a tail's home.
+
+        Tools add up the sizes, so only its home reports a coordinated partition.
+        """
         tip = tail.topic_id_partition
         hosted = self._services.partitions.get(tip.topic, tip.partition)
         return hosted is not None and hosted.is_assigned_leader

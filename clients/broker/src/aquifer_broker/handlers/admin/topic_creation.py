@@ -45,7 +45,10 @@ def check_topic_name(name: str) -> str | None:
     if name in (".", ".."):
         return f"Topic name cannot be {name!r}"
     if not _NAME.fullmatch(name):
-        return f"Topic name {shortened(name)!r} is illegal: 1 to 249 characters out of ASCII letters, digits, '.', '_' and '-'"
+        return (
+            f"Topic name {shortened(name)!r} is illegal: 1 to 249 characters out of ASCII "
+            "letters, digits, '.', '_' and '-'"
+        )
     return None
 
 
@@ -75,7 +78,9 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
     async def create(
         self, topics: Sequence[NewTopic], *, validate_only: bool, timeout_s: float
     ) -> list[TopicResult]:
-        """Creates topics, and returns their results in request order. It waits briefly for this broker to open the partitions that it leads.
+        """Creates topics, and returns their results in request order.
+
+        It waits briefly for this broker to open the partitions that it leads.
 
         Raises:
             UnavailableError: the metadata service does not respond.

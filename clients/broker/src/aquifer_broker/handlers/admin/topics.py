@@ -198,7 +198,10 @@ class CreatePartitionsHandler(ApiHandler):
         return {"results": [*map(self._answer, wanted, results, strict=True), *refused.values()]}
 
     def _misfit(self, requested: Any) -> str | None:
-        """Says why assignments do not fit the topic. A coordinated one takes its declared or its shown number of replicas."""
+        """Says why assignments do not fit the topic.
+
+        A coordinated one takes its declared or its shown number of replicas.
+        """
         view = self._services.view
         if (topic := self._grown(requested.name, requested.count)) is None:
             return None
@@ -208,7 +211,10 @@ class CreatePartitionsHandler(ApiHandler):
         shown = kind.shown_factor(view, factor)
         sizes = {len(assignment.broker_ids) for assignment in requested.assignments}
         if wrong := sizes - {factor, shown}:
-            return f"a new partition has {min(wrong)} replicas, but the replication factor is {shown}; assign as many brokers"
+            return (
+                f"a new partition has {min(wrong)} replicas, but the replication factor is "
+                f"{shown}; assign as many brokers"
+            )
         return None
 
     def _grown(self, name: str, count: int) -> TopicInfo | None:
@@ -222,7 +228,10 @@ class CreatePartitionsHandler(ApiHandler):
 
 
 def _assignment_refusal(requested: Any) -> dict[str, Any] | None:
-    """Refuses a new topic whose assignments contradict each other or its counts. Kafka also refuses counts that agree."""
+    """Refuses a new topic whose assignments contradict each other or its counts.
+
+    Kafka also refuses counts that agree.
+    """
     assignments = requested.assignments
     if len({assignment.partition_index for assignment in assignments}) < len(assignments):
         text = "a partition is assigned twice"
@@ -241,7 +250,9 @@ def _growth(name: str, code: ErrorCode, message: str | None) -> dict[str, Any]:
 def _creation_code(
     topic: NewTopic | NewPartitions, result: TopicResult, *, adds: bool
 ) -> ErrorCode:
-    """The code of a result. If a request with assignments `adds` partitions, Kafka blames a wrong count on the assignments."""
+    """The code of a result. If a request with assignments `adds` partitions, Kafka blames a wrong
+    count on the assignments.
+    """
     code = ErrorCode.none if result.reason is None else error_code_of_reason(result.reason)
     misnumbered = code is ErrorCode.invalid_partitions and adds
     if topic.assignments and (misnumbered or code is ErrorCode.invalid_replication_factor):

@@ -21,7 +21,9 @@ Action = tuple[Operation, ResourceType, str]
 
 
 class Access:
-    """Decides for one request. The `check` methods return Kafka's error code and are audited; the others only filter."""
+    """Decides for one request. The `check` methods return Kafka's error code and are audited; the
+    others only filter.
+    """
 
     __slots__ = ("_host", "_index", "_principal", "denied", "granted", "services")
 

@@ -20,7 +20,9 @@ class _CatchUp(NamedTuple):
 
 
 class FetchCatchUp:
-    """Opens and updates the tails that one fetch needs, in the background and shard by shard, so that its other partitions are still read."""
+    """Opens and updates the tails that one fetch needs, in the background and shard by shard, so
+    that its other partitions are still read.
+    """
 
     __slots__ = ("_asked", "_current", "_partitions", "_running", "_view")
 
@@ -40,7 +42,10 @@ class FetchCatchUp:
                 self._current |= {tip for tip in wanted if (tip.topic, tip.partition) not in behind}
 
     def check(self, maybe_stale: Iterable[PartitionRead]) -> list[asyncio.Task[Any]]:
-        """Gives a retriable error to the reads whose tails are not known to be current. Returns the work that may change that."""
+        """Gives a retriable error to the reads whose tails are not known to be current.
+
+        Returns the work that may change that.
+        """
         lagging: defaultdict[int, set[TopicIdPartition]] = defaultdict(set)
         for read in maybe_stale:
             if (partition := read.target.topic) is not None and partition not in self._current:

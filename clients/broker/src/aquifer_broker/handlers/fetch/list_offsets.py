@@ -239,7 +239,11 @@ class ListOffsetsHandler(ApiHandler):
 
 
 def _unless_stale(lookup: _Lookup, result: _Found | ErrorCode) -> _Found | ErrorCode:
-    """Replaces a result that may be stale by an error. A new leader's high watermark may trail its predecessor's, and offsets must not go backwards (KIP-207)."""
+    """Replaces a result that may be stale by an error.
+
+    A new leader's high watermark may trail its predecessor's, and offsets must not go backwards
+    (KIP-207).
+    """
     if (
         isinstance(result, ErrorCode)
         or lookup.log.high_watermark >= lookup.hosted.epoch_start_offset

@@ -141,9 +141,11 @@ class FetchPass:
         consumer: RackConsumer | None = None,
         positions: Positions | None = None,
     ) -> None:
-        """`may_follow` says that the reader's protocol version can read from followers, and `consumer` that it has a rack.
+        """`may_follow` says that the reader's protocol version can read from followers, and
+        `consumer` that it has a rack.
 
-        With `has_zone`, it may take this broker for the leader of a diskless partition. `positions` are those of its connection.
+        With `has_zone`, it may take this broker for the leader of a diskless partition. `positions`
+        are those of its connection.
         """
         self._services = services
         self._reader = reader
@@ -212,7 +214,9 @@ class FetchPass:
             source.was_reset(self._positions)
 
     def resume(self, read: PartitionRead, offset: int) -> bool:
-        """Makes an earlier read that reached the bound the next one, without repeating its checks. That is the usual step of a consumer.
+        """Makes an earlier read that reached the bound the next one, without repeating its checks.
+
+        That is the usual step of a consumer.
 
         Returns:
             False if it takes a `read`.
@@ -296,7 +300,9 @@ class FetchPass:
         return topic is not None and kind_of(topic.configs).is_diskless
 
     async def _leader_agrees(self, follower: Partition, target: FetchTarget) -> bool:
-        """Whether the leader confirms the error, for a consumer that takes this follower for it and would only come back."""
+        """Whether the leader confirms the error, for a consumer that takes this follower for it and
+        would only come back.
+        """
         offset, epoch = target.fetch_offset, target.last_fetched_epoch
         return self._stands_in(follower.topic_id_partition.topic) and (
             offset < follower.log.log_start_offset

@@ -61,7 +61,11 @@ async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) 
 def _throttle_ms(
     reads: Sequence[PartitionRead], refusals: Sequence[QuotaExceededError | None]
 ) -> int:
-    """The longest throttle time of the refusals. A client that received records is not throttled because other partitions found the reader queue full."""
+    """The longest throttle time of the refusals.
+
+    A client that received records is not throttled because other partitions found the reader queue
+    full.
+    """
     got_records = any(read.size_bytes for read in reads)
     return max(
         (

@@ -130,7 +130,10 @@ class SessionCache:
                 self._suspend(slot)
 
     def _slot_for(self, call: Call[FetchRequest], *, is_full: bool) -> _Slot | ErrorCode:
-        """Finds or creates a request's session, and makes it the connection's. A full fetch ends the session that it names."""
+        """Finds or creates a request's session, and makes it the connection's.
+
+        A full fetch ends the session that it names.
+        """
         client = call.client
         named = self._by_id.get(call.body.session_id) if call.version >= SESSIONS_SINCE else None
         if named is not None and named.principal != client.principal:

@@ -124,7 +124,10 @@ def _described(group_id: str, error: ErrorCode, state: GroupState) -> dict[str, 
 
 
 def _members(group: Group) -> list[dict[str, Any]]:
-    """Describes the members. As in Kafka, only a stable group shows subscriptions. A rebalancing one shows the last assignments."""
+    """Describes the members. As in Kafka, only a stable group shows subscriptions.
+
+    A rebalancing one shows the last assignments.
+    """
     is_stable = group.state is GroupState.STABLE
     return [
         {

@@ -47,7 +47,10 @@ class BatchAdmission:
     async def validate_plain(
         self, batches: Iterable[bytes | None], config: LogConfig
     ) -> list[BatchHeader]:
-        """Returns the headers of the leading batches that pass all checks unchanged. The next one needs `check_repeats` and `validate`."""
+        """Returns the headers of the leading batches that pass all checks unchanged.
+
+        The next one needs `check_repeats` and `validate`.
+        """
         if self._repeats or self._lock is not None:
             return []
         if self._work.has_had_its_turn():
@@ -59,7 +62,9 @@ class BatchAdmission:
         return self._work.run_inline(INLINE, plain_headers, batches, config, self._now_ms)
 
     async def validate(self, records: bytes, config: LogConfig) -> RecordBatch:
-        """Checks the format, size, timestamps, keys and transactional id. The sequencer checks producer and transaction state.
+        """Checks the format, size, timestamps, keys and transactional id.
+
+        The sequencer checks producer and transaction state.
 
         The errors of a request name 1,000 records in all, and then one each.
         """

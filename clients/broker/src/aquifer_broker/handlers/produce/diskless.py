@@ -152,7 +152,10 @@ class DisklessWrites:
         batch: RecordBatch,
         request: WriteRequest,
     ) -> Callable[[], PartitionResponse]:
-        """Adds the partition to the transaction during the upload. If that fails, the writer fails the batches behind it."""
+        """Adds the partition to the transaction during the upload.
+
+        If that fails, the writer fails the batches behind it.
+        """
         appender = self._services.transactions.appender
         key, version = checked_id(request.options.transactional_id), request.options.version
         if version < IMPLICIT_ADD_FROM_VERSION:

@@ -19,7 +19,9 @@ _MAX_GAPS: Final = 10_000
 
 
 SequencedBatch = tuple[int, int, int, int]
-"""A batch of an idempotent producer: a key of producer and partition, the first sequence, the records, and the position in the request."""
+"""A batch of an idempotent producer: a key of producer and partition, the first sequence, the
+records, and the position in the request.
+"""
 
 
 def sequenced_batches(body: ProduceRequest, version: int) -> list[SequencedBatch]:

@@ -191,7 +191,9 @@ class ProduceHandler:
         admission: BatchAdmission,
         diskless: DisklessWrites,
     ) -> list[_Outcome]:
-        """Appends the leading batches of a diskless topic in runs, as long as nothing speaks against one. `_append` takes the rest."""
+        """Appends the leading batches of a diskless topic in runs, as long as nothing speaks
+        against one. `_append` takes the rest.
+        """
         topic = target.topic
         outcomes: list[_Outcome] = []
         if not (target.kind.is_diskless and isinstance(topic, TopicInfo)):
@@ -303,7 +305,10 @@ class ProduceHandler:
     def _admission_error(
         self, call: Call[ProduceRequest], target: _Target, data: PartitionProduceData
     ) -> ErrorCode:
-        """Returns why this broker must refuse a batch whatever it contains, or no error. It decides for runs and for single batches."""
+        """Returns why this broker must refuse a batch whatever it contains, or no error.
+
+        It decides for runs and for single batches.
+        """
         acks, topic, services = call.body.acks, target.topic, self._services
         if acks not in _ACKS:
             return ErrorCode.invalid_required_acks

@@ -14,7 +14,10 @@ from aquifer_broker.protocol.messages.produce import NodeEndpoint, PartitionResp
 def sent_away(
     services: BrokerServices, call: Call, topic: TopicInfo, info: PartitionInfo
 ) -> PartitionResponse:
-    """Refuses a batch, and names a broker if the topic's kind does. Some clients refresh metadata only every few seconds."""
+    """Refuses a batch, and names a broker if the topic's kind does.
+
+    Some clients refresh metadata only every few seconds.
+    """
     response = refused(info.partition, ErrorCode.not_leader_or_follower)
     view = services.view
     broker = view.brokers.get(kind_of(topic.configs).producer_broker(view, call, topic, info))

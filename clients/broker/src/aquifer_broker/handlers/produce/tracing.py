@@ -35,7 +35,10 @@ _MAX_TOPICS: Final = 10_000
 
 
 class ProduceSampler:
-    """Applies the operator's ratio. Without one it traces at a limited rate, of which a busy topic gets only a share."""
+    """Applies the operator's ratio.
+
+    Without one it traces at a limited rate, of which a busy topic gets only a share.
+    """
 
     def __init__(
         self, rule: SamplingRule | None, now_s: Callable[[], float] = time.monotonic

@@ -154,7 +154,11 @@ class ShareHandlers:
     async def _read(
         self, session: ShareSession, call: Call, limits: ReadLimits, started_s: float
     ) -> _Results:
-        """Acquires records from the session's partitions. Time spent on the store counts towards the wait, because clients derive their timeout from it."""
+        """Acquires records from the session's partitions.
+
+        Time spent on the store counts towards the wait, because clients derive their timeout from
+        it.
+        """
         deadline_s = started_s + limits.max_wait_s
         keys, failures = self._authorize(call, list(session.fetching))
         failures |= {key: error_fields(error) for key, error in self._shares.not_led(keys).items()}

@@ -20,7 +20,10 @@ class InitProducerIdHandler(ApiHandler):
     """Serves InitProducerId v0 to v5."""
 
     async def __call__(self, call: Call) -> Answer:
-        """Gives a producer its id and epoch. Without a transactional id the producer id is always new, also for an epoch bump (KIP-360)."""
+        """Gives a producer its id and epoch.
+
+        Without a transactional id the producer id is always new, also for an epoch bump (KIP-360).
+        """
         code, producer = ErrorCode.none, NO_PRODUCER
         try:
             producer = await self._initialize(call.body)

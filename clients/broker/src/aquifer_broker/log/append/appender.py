@@ -148,7 +148,10 @@ def _segment_for(
 
 
 def _change_kind(state: LogState, resources: LogResources, offset: int, now_ms: int) -> LogSegment:
-    """Returns a segment for the other kind of data batch, inline records or placeholders. Control batches fit either kind."""
+    """Returns a segment for the other kind of data batch, inline records or placeholders.
+
+    Control batches fit either kind.
+    """
     segments = state.segments
     if segments.active in segments.diskless:
         return roll_log(state, resources, offset)
@@ -185,7 +188,10 @@ def _summarize(
     appended: AppendedBatch,
     stored: Coordinates | None,
 ) -> None:
-    """Adds a written batch to the segment's summary. `batch` lacks the offsets, leader epoch and append time that a leader sets."""
+    """Adds a written batch to the segment's summary.
+
+    `batch` lacks the offsets, leader epoch and append time that a leader sets.
+    """
     if stored is None:
         position = summary.logical_bytes - summary.extra_bytes
         written = summary.segment.log_file.read_now(position, appended.size_bytes)

@@ -84,8 +84,10 @@ def validate_client_batch(records: Buffer, config: LogConfig, now_ms: int) -> Re
 
     Raises:
         CorruptRecordError: The checksum or the batch length is wrong.
-        RecordTooLargeError: The batch exceeds `max.message.bytes`, as sent or as stored, or has too many records or headers.
-        InvalidRecordError: The header or a record is malformed, a required key is missing, or another limit is exceeded.
+        RecordTooLargeError: The batch exceeds `max.message.bytes`, as sent or as stored, or has too
+            many records or headers.
+        InvalidRecordError: The header or a record is malformed, a required key is missing, or
+            another limit is exceeded.
         InvalidTimestampError: A timestamp is outside the topic's limits.
     """
     return _validate_records(LaneMeter(LARGE), _validate_header(records, config), config, now_ms)
@@ -155,7 +157,10 @@ def _only_batch(records: Buffer) -> RecordBatch:
 
 
 def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:  # noqa: C901
-    """Checks the header and CRC of a request's only batch. It runs for every batch, so it calls a helper only to raise that helper's error."""
+    """Checks the header and CRC of a request's only batch.
+
+    It runs for every batch, so it calls a helper only to raise that helper's error.
+    """
     batch = _only_batch(records)
     offset, length, _, _, crc, attributes, delta, _, _, producer_id, epoch, sequence, count = (
         batch.header
@@ -283,7 +288,10 @@ def _record_errors(
             errors.append(
                 (
                     index,
-                    f"timestamp {timestamp} is outside [{allowed.start}, {allowed.stop - 1}]; check the producer's clock or raise message.timestamp.{side}.max.ms",
+                    (
+                        f"timestamp {timestamp} is outside [{allowed.start}, {allowed.stop - 1}]; "
+                        f"check the producer's clock or raise message.timestamp.{side}.max.ms"
+                    ),
                 )
             )
         if len(errors) == _MAX_RECORD_ERRORS:

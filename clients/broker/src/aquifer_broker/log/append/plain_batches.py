@@ -1,7 +1,9 @@
-"""Validates many ordinary batches in one pass. A producer of many partitions sends hundreds in a request, often of one record each.
+"""Validates many ordinary batches in one pass.
 
-A batch is plain if it is valid, uncompressed, outside a transaction and stored as it is. This module only recognizes
-those. `client_batch` judges every other batch, and words the errors.
+A producer of many partitions sends hundreds in a request, often of one record each.
+
+A batch is plain if it is valid, uncompressed, outside a transaction and stored as it is. This
+module only recognizes those. `client_batch` judges every other batch, and words the errors.
 """
 
 from collections.abc import Iterable
@@ -29,7 +31,10 @@ _UNCOMPRESSED: Final = ("producer", "uncompressed")
 def plain_headers(
     meter: LaneMeter, batches: Iterable[bytes | None], config: LogConfig, now_ms: int
 ) -> list[BatchHeader]:
-    """Returns the headers of the leading plain batches. Together they cost at most what the meter's lane allows one batch."""
+    """Returns the headers of the leading plain batches.
+
+    Together they cost at most what the meter's lane allows one batch.
+    """
     headers: list[BatchHeader] = []
     if config.compression_type not in _UNCOMPRESSED:
         return headers

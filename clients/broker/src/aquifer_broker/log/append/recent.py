@@ -21,7 +21,9 @@ class LastAppends:
         self.appends: deque[tuple[int, int, bytes]] = deque(maxlen=_APPENDS_PER_LOG)
 
     def read(self, offset: int, bound: int, max_bytes: int) -> bytes | None:
-        """The bytes from `offset` up to `bound`, or None unless both are boundaries of kept appends and the bytes fit in `max_bytes`."""
+        """The bytes from `offset` up to `bound`, or None unless both are boundaries of kept appends
+        and the bytes fit in `max_bytes`.
+        """
         pieces: list[bytes] = []
         for start, end, data in reversed(self.appends):
             if end == bound or pieces:
@@ -45,7 +47,11 @@ class RecentAppends:
     def add(
         self, log: LastAppends, offsets: range, pieces: Sequence[Buffer], size_bytes: int
     ) -> None:
-        """Keeps an append in memory. A large one is skipped, because reading it from the page cache costs no more than copying it here."""
+        """Keeps an append in memory.
+
+        A large one is skipped, because reading it from the page cache costs no more than copying it
+        here.
+        """
         appends = log.appends
         if size_bytes > _MAX_APPEND_BYTES or (appends and appends[-1][1] != offsets.start):
             appends.clear()

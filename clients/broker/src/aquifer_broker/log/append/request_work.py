@@ -14,11 +14,15 @@ from aquifer_broker.log.append.lanes import Lane, LaneMeter, check_limit
 _TURN_S: Final = 0.01
 
 _shares: Final[WeakValueDictionary[Hashable, asyncio.Semaphore]] = WeakValueDictionary()
-"""Limits a client's threads in a lane. An entry is keyed by event loop, lane and client, and lasts while the client has work there."""
+"""Limits a client's threads in a lane. An entry is keyed by event loop, lane and client, and lasts
+while the client has work there.
+"""
 
 
 class RequestBudgetError(InvalidRequestError):
-    """A batch was not validated, because earlier ones used up the request's budget (REQUEST_TIMED_OUT, which every client retries)."""
+    """A batch was not validated, because earlier ones used up the request's budget
+    (REQUEST_TIMED_OUT, which every client retries).
+    """
 
     kafka_error_code: ClassVar[int] = 7
 
@@ -45,7 +49,10 @@ class RequestWork:
         self._turn_ends_s = time.perf_counter() + _TURN_S
 
     def check_budget(self) -> None:
-        """Raises `RequestBudgetError` once the budget is used up. The first batch always passes, so retries make progress."""
+        """Raises `RequestBudgetError` once the budget is used up.
+
+        The first batch always passes, so retries make progress.
+        """
         if (
             self._decompressed_bytes > DECOMPRESSED_REQUEST.most
             or self._cpu_s * 1000 > VALIDATION_TIME.most

@@ -1,4 +1,8 @@
-"""A partition's compaction progress. The file exists in every log that compaction has changed, here or on the replica that it was copied from."""
+"""A partition's compaction progress.
+
+The file exists in every log that compaction has changed, here or on the replica that it was copied
+from.
+"""
 
 from pathlib import Path
 from typing import Final, NamedTuple

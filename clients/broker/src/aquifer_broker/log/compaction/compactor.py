@@ -117,7 +117,10 @@ class LogCompactor:
         return bool(segments)
 
     def _enabled(self) -> bool:
-        """Whether the log may be compacted. During a conversion it must stay as it was when it was compared with remote storage."""
+        """Whether the log may be compacted.
+
+        During a conversion it must stay as it was when it was compared with remote storage.
+        """
         config = self._state.config
         return (
             config.compact

@@ -55,7 +55,10 @@ _OFFSETS: Final[Mapping[str, Callable[[CheckpointedLog], int]]] = {
 
 
 class DirCheckpoints:
-    """The checkpointed offsets of a dir's logs. `take` and `forget` update memory; `save` writes the files. Methods that block raise `OSError` if the disk fails.
+    """The checkpointed offsets of a dir's logs.
+
+    `take` and `forget` update memory; `save` writes the files. Methods that block raise `OSError`
+    if the disk fails.
 
     The files have no topic ids. A deleted log's entry must be removed (`save_forgotten`) before a
     log of the same name is created, or after a crash the new log would get the old one's start

@@ -56,10 +56,11 @@ class FoundLog:
 
 
 def copies_of_one_move(logs: Iterable[FoundLog]) -> tuple[FoundLog, FoundLog] | None:
-    """Finds two copies that a crash during a move has left, and returns the one to keep and the one to set aside, or else None.
+    """Finds two copies that a crash during a move has left, and returns the one to keep and the one
+    to set aside, or else None.
 
-    The log continues in the new directory only after a complete copy, and in the old one only after a failed
-    move, so the longer copy is authoritative.
+    The log continues in the new directory only after a complete copy, and in the old one only after
+    a failed move, so the longer copy is authoritative.
     """
     candidates = list(logs)
     for new in candidates:

@@ -74,7 +74,10 @@ def _disk_failure(error: BaseException | None) -> OSError | None:
 
 
 class LogGuard:
-    """Extends the log dir's guard to reject access to a removed log. It calls `on_idle` whenever its last block ends, when no thread has the log's files."""
+    """Extends the log dir's guard to reject access to a removed log.
+
+    It calls `on_idle` whenever its last block ends, when no thread has the log's files.
+    """
 
     __slots__ = ("_dir_guard", "_name", "_users", "on_idle", "retired")
 

@@ -99,7 +99,10 @@ def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalL
 
 
 def _has_placeholders(segment: Path) -> bool:
-    """Whether a segment file holds placeholders. Its first data batch decides, because they are never mixed with inline records."""
+    """Whether a segment file holds placeholders.
+
+    Its first data batch decides, because they are never mixed with inline records.
+    """
     with suppress(OSError, CorruptRecordError), segment.open("rb", buffering=0) as file:
         position = 0
         while batches := list(iter_batches(os.pread(file.fileno(), _WINDOW_BYTES, position))):

@@ -90,7 +90,10 @@ class LogCopy:
                 return end - first
 
     def _copied_bytes(self, segment: LogSegment) -> int:
-        """The bytes of a segment that are copied. A truncation resets this to 0, because a follower may have refilled the segment."""
+        """The bytes of a segment that are copied.
+
+        A truncation resets this to 0, because a follower may have refilled the segment.
+        """
         source, truncations, size = self._copied.get(segment.base_offset, (None, 0, 0))
         return size if source is segment and truncations == segment.log_file.truncations else 0
 

@@ -48,7 +48,9 @@ MAX_NAME_BYTES: Final = 255
 
 
 class LogDir:
-    """A log dir, locked against other processes while open. Methods that block raise `OSError` if the disk fails, unless they say otherwise.
+    """A log dir, locked against other processes while open.
+
+    Methods that block raise `OSError` if the disk fails, unless they say otherwise.
 
     Attributes:
         id: Directory id from `meta.properties`; zero if the dir is unused.
@@ -249,7 +251,9 @@ def read_topic_id(directory: Path) -> KafkaUuid | None:
 
 
 def is_emptied(directory: Path) -> bool:
-    """Whether a partition's directory has no segment, and no sign that the broker itself has removed the last one. Blocks."""
+    """Whether a partition's directory has no segment, and no sign that the broker itself has
+    removed the last one. Blocks.
+    """
     try:
         with os.scandir(directory) as entries:
             return not any(LOG_SUFFIX in e.name or e.name == REMOTE_CHECK_NAME for e in entries)

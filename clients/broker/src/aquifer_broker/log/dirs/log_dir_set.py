@@ -126,7 +126,9 @@ class LogDirSet:
         return self._dir_by_partition[key]
 
     def copies(self, partition: TopicIdPartition) -> list[tuple[LogDir, Path]]:
-        """The directories under a partition's name that may be its log, except one that it was leaving for a dir that is absent."""
+        """The directories under a partition's name that may be its log, except one that it was
+        leaving for a dir that is absent.
+        """
         key, own = (partition.topic, partition.partition), (None, partition.topic_id)
         if (log_dir := self._dir_by_partition.get(key)) is not None:
             is_own = self._topic_ids.get(key) in own
@@ -142,7 +144,8 @@ class LogDirSet:
             raise LogStorageError(self._refused[key])
 
     def settle(self, topic_id_partition: TopicIdPartition, chosen: LogDir | None = None) -> None:
-        """Resolves a partition found in several dirs by setting aside other topic ids, or all but the `chosen` dir's. Idempotent. Blocks.
+        """Resolves a partition found in several dirs by setting aside other topic ids, or all but
+        the `chosen` dir's. Idempotent. Blocks.
 
         Raises:
             LogStorageError: Several have this topic id; an operator must choose.

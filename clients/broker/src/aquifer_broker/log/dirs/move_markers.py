@@ -1,4 +1,7 @@
-"""Marker files that make a move between log dirs recoverable after a crash or disk loss. All functions block, and raise `OSError` if the disk fails."""
+"""Marker files that make a move between log dirs recoverable after a crash or disk loss.
+
+All functions block, and raise `OSError` if the disk fails.
+"""
 
 from pathlib import Path
 from typing import Final

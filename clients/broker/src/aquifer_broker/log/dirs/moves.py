@@ -51,7 +51,10 @@ class LogMoves:
         resources_of: Callable[[LogDir], LogResources],
         moved: Callable[[PartitionLog, LogDir, Path], Awaitable[None]],
     ) -> None:
-        """`resources_of` returns the shared resources of a log dir. `moved` is called after a move, with the old directory."""
+        """`resources_of` returns the shared resources of a log dir.
+
+        `moved` is called after a move, with the old directory.
+        """
         self._resources_of = resources_of
         self._moved = moved
         self.throttle = TokenBucket(None)

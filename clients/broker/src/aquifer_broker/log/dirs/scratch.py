@@ -22,9 +22,11 @@ _TEMPORARY_PREFIX: Final = "aquifer-broker-"
 
 @contextmanager
 def scratch_dirs(parents: Sequence[Path]) -> Iterator[tuple[Path, ...]]:
-    """An empty, locked directory `SCRATCH_NAME` in each parent, or without parents in a temporary one. Blocks.
+    """An empty, locked directory `SCRATCH_NAME` in each parent, or without parents in a temporary
+    one. Blocks.
 
-    Nothing else in a parent is ever deleted. A forked process that leaves the context does not empty the directories in `parents`.
+    Nothing else in a parent is ever deleted. A forked process that leaves the context does not
+    empty the directories in `parents`.
 
     Raises:
         InvalidConfigurationError: A parent is another broker's, or is not writable.

@@ -32,7 +32,8 @@ class Space(NamedTuple):
     def worth_erasing[K](self, sizes: Mapping[K, int]) -> list[K]:
         """Returns the first of these logs that must go for a tenth of the disk to be free.
 
-        The smallest stay, as long as together they would add at most a tenth to the free space, or take at most a thousandth of the disk.
+        The smallest stay, as long as together they would add at most a tenth to the free space, or
+        take at most a thousandth of the disk.
         """
         useless_bytes = max(self.free_bytes // 10, self.total_bytes // 1000)
         by_size = sorted(sizes, key=sizes.__getitem__, reverse=True)[::-1]  # the newer one first
@@ -46,7 +47,10 @@ class Space(NamedTuple):
 
 
 class Shortage(NamedTuple):
-    """Why a log was given up: its disk had no room for its `size_bytes`, or for a small write. The flags are from the last look."""
+    """Why a log was given up: its disk had no room for its `size_bytes`, or for a small write.
+
+    The flags are from the last look.
+    """
 
     log_dir: LogDir
     size_bytes: int = 0
@@ -68,5 +72,7 @@ def space_of(path: Path) -> Space:
 
 
 def is_writable(path: Path) -> bool:
-    """Whether a directory exists, and a small write there cannot fill its disk, which would take the log dir offline. Blocks."""
+    """Whether a directory exists, and a small write there cannot fill its disk, which would take
+    the log dir offline. Blocks.
+    """
     return exists(path) and not space_of(path).is_full

@@ -17,10 +17,11 @@ logger = structlog.get_logger(__name__)
 
 
 def adopt_strays(inventory: Inventory, topic_ids: Mapping[tuple[str, int], str]) -> None:
-    """Renames this broker's strays of the adopted partitions into place, and updates `inventory.logs`. Deletes nothing. Blocks.
+    """Renames this broker's strays of the adopted partitions into place, and updates
+    `inventory.logs`. Deletes nothing. Blocks.
 
-    Logs in their way are set aside, also on a broker without a stray: an empty log may have a higher epoch and win the election.
-    It can be repeated after a crash.
+    Logs in their way are set aside, also on a broker without a stray: an empty log may have a
+    higher epoch and win the election. It can be repeated after a crash.
 
     Args:
         topic_ids: The topic id of each adopted partition.

@@ -1,7 +1,9 @@
 """Keeps the logs of deleted topics while those can be restored.
 
-Such a log is a `*-stray` directory with a note in it, which takes the place of the log dir's checkpoints. Kafka leaves strays alone, and a recovery can adopt them. The note
-is written before the directory leaves its place and removed after it has returned, so that a crash leaves no stray without one. All functions block.
+Such a log is a `*-stray` directory with a note in it, which takes the place of the log dir's
+checkpoints. Kafka leaves strays alone, and a recovery can adopt them. The note is written before
+the directory leaves its place and removed after it has returned, so that a crash leaves no stray
+without one. All functions block.
 """
 
 import json
@@ -41,7 +43,8 @@ class TrashedLog:
 
     Attributes:
         delete_delay_ms: How long its files stay for readers once it is erased.
-        is_proven: The topic is known to be deleted. Otherwise the broker has only found it missing, and never erases the log.
+        is_proven: The topic is known to be deleted. Otherwise the broker has only found it missing,
+            and never erases the log.
         is_clean: It was closed cleanly, and has not been opened since.
         since_s: When it was set aside.
     """

@@ -32,7 +32,9 @@ def find_commit(state: LogState, stored: Coordinates) -> AppendInfo | None:
 
 
 def check_above_floor(state: LogState, stored: Coordinates) -> None:
-    """Refuses a batch whose WAL file may already be deleted (rule W1 of docs/internals/wal.md). The floor is the newest fenced WAL epoch.
+    """Refuses a batch whose WAL file may already be deleted (rule W1 of docs/internals/wal.md).
+
+    The floor is the newest fenced WAL epoch.
 
     Raises:
         FencedWalFileError: The file's epoch is at or below the floor.

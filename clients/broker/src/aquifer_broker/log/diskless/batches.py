@@ -32,15 +32,20 @@ ReadCached = Callable[[WalFileId, int, int], Buffer | None]
 
 
 class WalBatches:
-    """An append-only index of one segment's batches in WAL files, at 49 bytes per batch. It also holds the control batches. Batches are numbered from 0.
+    """An append-only index of one segment's batches in WAL files, at 49 bytes per batch.
+
+    It also holds the control batches. Batches are numbered from 0.
 
     Attributes:
         offsets: Base offset of each batch, then the end offset.
         logical_positions: Position of each batch once materialised, then the total size.
-        files: WAL file of each batch; None for a control batch, and for a filler that replaces a lost batch.
-        oldest_epoch, newest_epoch: The range of the files' WAL epochs; the newest is -1 if there are none.
+        files: WAL file of each batch; None for a control batch, and for a filler that replaces a
+            lost batch.
+        oldest_epoch, newest_epoch: The range of the files' WAL epochs; the newest is -1 if there
+            are none.
         started_ms: When the first batch was added, or a later time after a restart.
-        deferred_age_ms: The age by which it rolls if it must wait for its turn; None if it rolls when it is due.
+        deferred_age_ms: The age by which it rolls if it must wait for its turn; None if it rolls
+            when it is due.
     """
 
     def __init__(self, base_offset: int, started_ms: int) -> None:
@@ -94,7 +99,9 @@ class WalBatches:
         self.logical_positions.append(self.logical_positions[-1] + batch.size_bytes)
 
     def without(self, numbers: Iterable[int]) -> Self:
-        """Returns a copy in which fillers (control batches that span the same offsets) replace the batches with these numbers."""
+        """Returns a copy in which fillers (control batches that span the same offsets) replace the
+        batches with these numbers.
+        """
         other = copy.copy(self)
         other.files, other.max_timestamps = self.files[:], self.max_timestamps[:]
         other._places = self._places[:]
@@ -110,7 +117,10 @@ class WalBatches:
         return other
 
     def predates(self, wal_epoch: int, time_ms: int) -> bool:
-        """Whether the first batch is from `wal_epoch` or earlier. A control batch has no WAL epoch, so it is compared with `time_ms`."""
+        """Whether the first batch is from `wal_epoch` or earlier.
+
+        A control batch has no WAL epoch, so it is compared with `time_ms`.
+        """
         if not self.files:
             return False
         first = self.files[0]
@@ -160,7 +170,10 @@ class WalBatches:
         return None
 
     def materialise(self, batches: range, find: ReadCached) -> bytes:
-        """Builds the batches as a classic log would hold them. It stops at the first whose bytes `find` lacks, or whose length or CRC differs."""
+        """Builds the batches as a classic log would hold them.
+
+        It stops at the first whose bytes `find` lacks, or whose length or CRC differs.
+        """
         files, places, positions = self.files, self._places, self.logical_positions
         pieces: list[Buffer] = []
         for number in batches:

@@ -67,7 +67,9 @@ class WalRecords(ABC):
 
     @abstractmethod
     def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
-        """The segment and the batch numbers that a consumer may read from an offset on, or None if those records are not in WAL files."""
+        """The segment and the batch numbers that a consumer may read from an offset on, or None if
+        those records are not in WAL files.
+        """
 
     @abstractmethod
     def aborted_between(self, start_offset: int, end_offset: int) -> Sequence[AbortedTransaction]:
@@ -83,7 +85,10 @@ class WalRecords(ABC):
 
     @property
     def floor(self) -> int:
-        """The newest fenced WAL epoch. Files of this epoch and earlier ones are refused, because they may be deleted."""
+        """The newest fenced WAL epoch.
+
+        Files of this epoch and earlier ones are refused, because they may be deleted.
+        """
         return self._state.wal_floor
 
     @property
@@ -131,7 +136,9 @@ class WalRecords(ABC):
         )
 
     def give_up(self, segment: WalBatches, lost: Iterable[range]) -> None:
-        """Replaces the batches that end in the `lost` offsets with fillers, for reading and tiering. Reads in progress are repeated."""
+        """Replaces the batches that end in the `lost` offsets with fillers, for reading and
+        tiering. Reads in progress are repeated.
+        """
         numbers = (
             number
             for gap in lost

@@ -33,7 +33,10 @@ async def find_newest(
     search: Callable[[int], Awaitable[TimestampAndOffset | None]],
     min_ms: int = -1,
 ) -> TimestampAndOffset | None:
-    """Finds the record with the largest readable timestamp, using `search`. `min_ms` is the largest timestamp outside these segments."""
+    """Finds the record with the largest readable timestamp, using `search`.
+
+    `min_ms` is the largest timestamp outside these segments.
+    """
     while True:
         newest_ms = min_ms
         for segment in segments:

@@ -23,7 +23,10 @@ _WINDOW_BYTES: Final = 4096
 
 
 class DisklessSegment(WalBatches):
-    """The in-memory summary of a segment of placeholders, which serves reads without the file. A truncation replaces the summary."""
+    """The in-memory summary of a segment of placeholders, which serves reads without the file.
+
+    A truncation replaces the summary.
+    """
 
     def __init__(self, segment: LogSegment, started_ms: int) -> None:
         super().__init__(segment.base_offset, started_ms)
@@ -59,7 +62,10 @@ class DisklessSegment(WalBatches):
 
     @property
     def is_complete(self) -> bool:
-        """Whether the summary covers the whole file. It does not if the file continues with inline records or is corrupt."""
+        """Whether the summary covers the whole file.
+
+        It does not if the file continues with inline records or is corrupt.
+        """
         return self._file_bytes == self.segment.size_bytes
 
     @property
@@ -93,6 +99,8 @@ class DisklessSegment(WalBatches):
         self._file_bytes += batch.size_bytes
 
     def find(self, wanted: Coordinates) -> int | None:
-        """The number of the batch with these coordinates, like `search`, but in constant time for a commit that arrives in order."""
+        """The number of the batch with these coordinates, like `search`, but in constant time for a
+        commit that arrives in order.
+        """
         latest = self._latest_by_writer.get(wanted.file.broker_id)
         return None if latest is None or wanted > latest else self.search(wanted)

@@ -1,4 +1,6 @@
-"""Adds the outcomes of open transactions to a snapshot that is tiered, because their markers may be lost before they are copied."""
+"""Adds the outcomes of open transactions to a snapshot that is tiered, because their markers may be
+lost before they are copied.
+"""
 
 from collections.abc import Callable, Iterable
 
@@ -18,7 +20,9 @@ def with_outcomes(
     data: bytes,
     aborted_between: Callable[[int, int], Iterable[AbortedTransaction]],
 ) -> bytes:
-    """Returns the producer snapshot `data`, taken before `offset`, with the outcome of each open transaction that has since been decided."""
+    """Returns the producer snapshot `data`, taken before `offset`, with the outcome of each open
+    transaction that has since been decided.
+    """
     try:
         starts = [first_offset for _, _, first_offset, _ in open_transactions(data)]
         decided = set(filter(state.producers.is_decided, starts))

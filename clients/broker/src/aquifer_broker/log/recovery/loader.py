@@ -280,7 +280,10 @@ def _is_sound(segment: LogSegment, *, is_last: bool) -> bool:
 
 
 def _drop(directory: Path, config: LogConfig, segments: list[LogSegment], start: int = 0) -> None:
-    """Removes segments, newest first. The loss is recorded beforehand, since a crash would leave no other trace of it."""
+    """Removes segments, newest first.
+
+    The loss is recorded beforehand, since a crash would leave no other trace of it.
+    """
     if config.tiered and segments[start:]:
         require_check(directory)
     for segment in reversed(segments[start:]):

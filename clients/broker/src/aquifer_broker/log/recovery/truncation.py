@@ -34,7 +34,8 @@ def batch_start(state: LogState, offset: int) -> int:
 
 
 async def truncate_log(state: LogState, offset: int) -> bool:
-    """Durably drops records at and after an offset of the local log; returns whether there were any. The caller blocks appends.
+    """Durably drops records at and after an offset of the local log; returns whether there were
+    any. The caller blocks appends.
 
     Raises:
         OSError: The disk failed.

@@ -21,7 +21,10 @@ from aquifer_broker.log.state import LogState
 
 
 def start_after_retention(state: LogState, now_ms: int) -> int:
-    """The log start that a retention pass would leave. Deleting the local copies of remote segments does not move it."""
+    """The log start that a retention pass would leave.
+
+    Deleting the local copies of remote segments does not move it.
+    """
     start = state.log_start_offset
     if state.config.copied_to_remote:
         return start
@@ -79,7 +82,10 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
 
 
 def _summaries(state: LogState) -> Iterator[SegmentSummary]:
-    """Yields the segments as retention sees them. It is lazy, because the scan usually stops at the first of up to thousands of segments."""
+    """Yields the segments as retention sees them.
+
+    It is lazy, because the scan usually stops at the first of up to thousands of segments.
+    """
     for segment, following in pairwise(chain(state.segments.oldest_first(), [None])):
         assert segment is not None
         timestamp_ms = segment.largest_timestamp_ms
@@ -98,8 +104,9 @@ def _summaries(state: LogState) -> Iterator[SegmentSummary]:
 def _may_delete(state: LogState, declared_start: int, segment: LogSegment) -> bool:
     """Whether an expired segment may be deleted now.
 
-    Placeholders keep their WAL files until released, and detect resent commits until fenced. A conversion needs the part that was once
-    compacted, since another replica's copy of it may have values whose tombstones are gone here.
+    Placeholders keep their WAL files until released, and detect resent commits until fenced. A
+    conversion needs the part that was once compacted, since another replica's copy of it may have
+    values whose tombstones are gone here.
     """
     if not state.config.copied_to_remote and state.end_of(segment) > declared_start:
         return False

@@ -35,7 +35,9 @@ class BatchLocation(NamedTuple):
 
 
 def find_batch(file: LogFile, position: int, offset: int) -> BatchLocation | None:
-    """Scans from the batch at `position` to the first whose last offset is at least `offset`. Returns None if there is none.
+    """Scans from the batch at `position` to the first whose last offset is at least `offset`.
+
+    Returns None if there is none.
 
     Raises:
         CorruptRecordError: No valid batch starts at a batch boundary.

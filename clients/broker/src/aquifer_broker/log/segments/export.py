@@ -83,7 +83,9 @@ def describe_rolled_segments(
 async def export_segment(
     state: LogState, base_offset: int, guard: LogGuard, diskless: DisklessLog
 ) -> AsyncIterator[LogSegmentData]:
-    """Yields the log and indexes of a rolled segment. Its `.log` file stays readable inside the context, even if retention deletes it.
+    """Yields the log and indexes of a rolled segment.
+
+    Its `.log` file stays readable inside the context, even if retention deletes it.
 
     Raises:
         RemoteResourceNotFoundError: There is no such segment, or it is the active one.

@@ -117,7 +117,9 @@ class LogFile:
             self._close_now()
 
     def _read_cached(self, buffer: bytearray, position: int) -> int | None:
-        """Reads from the page cache only, and returns the byte count, or None if the file system does not support that."""
+        """Reads from the page cache only, and returns the byte count, or None if the file system
+        does not support that.
+        """
         try:
             return os.preadv(self.descriptor, [buffer], position, os.RWF_NOWAIT)
         except BlockingIOError:

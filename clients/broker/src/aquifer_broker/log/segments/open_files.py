@@ -1,7 +1,8 @@
 """File descriptor limits: each log keeps one file open, each segment being read up to three.
 
-Running out of descriptors is not a disk failure, and a restart would meet the same limit. An operation that has changed nothing therefore
-fails with a retriable error. Only exhaustion in the middle of a change takes the log directory offline.
+Running out of descriptors is not a disk failure, and a restart would meet the same limit. An
+operation that has changed nothing therefore fails with a retriable error. Only exhaustion in the
+middle of a change takes the log directory offline.
 """
 
 import errno
@@ -19,7 +20,9 @@ NO_FREE_FILE: Final = frozenset({errno.EMFILE, errno.ENFILE})
 
 @contextmanager
 def needs_free_file(path: Path) -> Iterator[None]:
-    """Keeps a lack of file descriptors from counting as a disk failure. Wrap work that opens files before it changes anything, or that may be repeated.
+    """Keeps a lack of file descriptors from counting as a disk failure.
+
+    Wrap work that opens files before it changes anything, or that may be repeated.
 
     Raises:
         TooManyOpenFilesError: There is no free descriptor, in the process or in the system.

@@ -10,7 +10,10 @@ _KEPT: Final = 32
 
 
 class RecentBatches:
-    """The last offset and end position of up to 64 recent batches. The first entry marks where the oldest of them begins."""
+    """The last offset and end position of up to 64 recent batches.
+
+    The first entry marks where the oldest of them begins.
+    """
 
     __slots__ = ("_end_positions", "_last_offsets")
 

@@ -240,7 +240,9 @@ class LogSegment:
         return location if following is None or following.last_offset >= bound else following
 
     def read_upper_bound(self, position: int, size: int, segment_end_offset: int) -> int:
-        """An exclusive offset bound for a read of `size` bytes at `position`, used to collect aborted transactions (Kafka's RemoteLogManager)."""
+        """An exclusive offset bound for a read of `size` bytes at `position`, used to collect
+        aborted transactions (Kafka's RemoteLogManager).
+        """
         bound = self.offset_index.fetch_upper_bound_offset(position, size)
         return segment_end_offset if bound is None else bound
 
@@ -369,7 +371,10 @@ class LogSegment:
         return now_ms - self.created_ms
 
     def _index_is_full(self) -> bool:
-        """Whether an index has reached `segment.index.bytes`. As in Kafka, the time index keeps room for its final entry."""
+        """Whether an index has reached `segment.index.bytes`.
+
+        As in Kafka, the time index keeps room for its final entry.
+        """
         return (
             self.offset_index_file.size_bytes + OFFSET_INDEX_ENTRY_BYTES > self._max_index_bytes
             or self.time_index_file.size_bytes + 2 * TIME_INDEX_ENTRY_BYTES > self._max_index_bytes

@@ -50,7 +50,9 @@ class EntryWriter:
         self._leader_epoch = -1
 
     def add(self, entries: bytes, on_stored: OnStored | None) -> None:
-        """Adds the entries of batches and markers, which begin at the log end. The coordinator has already validated them.
+        """Adds the entries of batches and markers, which begin at the log end.
+
+        The coordinator has already validated them.
 
         Raises:
             CorruptDataError: An entry is damaged. Those before it are added.

@@ -1,7 +1,8 @@
 """The log of a coordinated partition on one broker.
 
-The journal is the durable log, so files would add nothing but a write and index updates for every batch. Entries are still applied to the
-producer state, which DescribeProducers, the last stable offset and a segment's producer snapshot need.
+The journal is the durable log, so files would add nothing but a write and index updates for every
+batch. Entries are still applied to the producer state, which DescribeProducers, the last stable
+offset and a segment's producer snapshot need.
 """
 
 import asyncio
@@ -51,10 +52,15 @@ _KEPT_SNAPSHOT_BYTES: Final = 1024
 
 
 class Journal(Protocol):
-    """A tail's link to the coordinator that orders its batches. A method that cannot complete raises `UnavailableError`."""
+    """A tail's link to the coordinator that orders its batches.
+
+    A method that cannot complete raises `UnavailableError`.
+    """
 
     async def await_acknowledged(self) -> None:
-        """Waits, but only briefly, for all of this broker's tails in the same shard to reach their present `acknowledged_end`."""
+        """Waits, but only briefly, for all of this broker's tails in the same shard to reach their
+        present `acknowledged_end`.
+        """
 
     async def catch_up(self) -> None:
         """Returns once the tail has every record that was acknowledged before the call."""
@@ -63,18 +69,24 @@ class Journal(Protocol):
         """Returns once a rebuild would give the tail's records the same offsets. Only then may they be tiered."""
 
     async def raise_start(self, offset: int) -> None:
-        """Returns once the journal and the tail have this log start, or a higher one. It must not exceed the tail's end."""
+        """Returns once the journal and the tail have this log start, or a higher one.
+
+        It must not exceed the tail's end.
+        """
 
     async def entries(self, offsets: range) -> bytes:
         """The entries with these offsets, without those that are released."""
 
 
 class Tail(Log):
-    """The log of a coordinated partition: an in-memory list of the batches that are not tiered. Its records and its log start come only from the journal.
+    """The log of a coordinated partition: an in-memory list of the batches that are not tiered.
+
+    Its records and its log start come only from the journal.
 
     Attributes:
         journal: Set if this broker can reach batch coordinators.
-        journal_released_offset: The released offset in the journal, where new tails start. The broker that tiers the partition can be ahead of it.
+        journal_released_offset: The released offset in the journal, where new tails start. The
+            broker that tiers the partition can be ahead of it.
     """
 
     diskless: TailSegments
@@ -145,7 +157,10 @@ class Tail(Log):
         self.hide_compactable()
 
     def hide_compactable(self) -> None:
-        """Serves a compacted topic's released records only from remote storage. A reader must not find a value here, and then miss its tombstone there."""
+        """Serves a compacted topic's released records only from remote storage.
+
+        A reader must not find a value here, and then miss its tombstone there.
+        """
         if self.config.compact:
             self.serve_remotely_below(self.journal_released_offset)
 
@@ -399,7 +414,9 @@ class Tail(Log):
         return count
 
     async def _unfolded(self, offset: int) -> TailSegment:
-        """Returns the segment that may hold an offset, reloaded from the journal if it was folded. The local log then starts after any released batches.
+        """Returns the segment that may hold an offset, reloaded from the journal if it was folded.
+
+        The local log then starts after any released batches.
 
         Raises:
             AquiferError: The journal cannot be read.

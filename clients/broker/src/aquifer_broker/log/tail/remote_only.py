@@ -16,7 +16,10 @@ _CONFIG: Final = LogConfig(remote_storage_enable=True)
 
 
 class TieredEnd(NamedTuple):
-    """The end of the source's tiered records. `stable_offset` is the start of the first transaction that is open there, or else `offset`."""
+    """The end of the source's tiered records.
+
+    `stable_offset` is the start of the first transaction that is open there, or else `offset`.
+    """
 
     offset: int
     stable_offset: int
@@ -55,7 +58,9 @@ class RemoteOnlyLog(Tail):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
-        """Reads like `Tail.read`, except that an offset beyond the end is not out of range: only `SourceLog` can tell whether the source has it."""
+        """Reads like `Tail.read`, except that an offset beyond the end is not out of range: only
+        `SourceLog` can tell whether the source has it.
+        """
         offset = min(fetch_offset, self.log_end_offset)
         return await super().read(
             offset, max_bytes, min_one_batch=min_one_batch, isolation=isolation

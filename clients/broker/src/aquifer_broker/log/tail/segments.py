@@ -27,11 +27,15 @@ class TailSegment(WalBatches):
     Attributes:
         aborted: The transactions whose abort markers it has.
         max_timestamp_ms: The largest timestamp, or -1 when no record has one.
-        first_timestamp_ms: The timestamp of the first batch that has one, from which `segment.ms` counts.
+        first_timestamp_ms: The timestamp of the first batch that has one, from which `segment.ms`
+            counts.
         rolled_ms: When it was rolled; 0 before.
-        snapshot: The producer snapshot at its end, once it is rolled. A large one is dropped when the segment is released.
-        has_fillers: It has batches that fill gaps. The journal lacks those, so the segment cannot be folded.
-        is_folded: Its batches were dropped to save memory. It appears as one batch, which cannot be read.
+        snapshot: The producer snapshot at its end, once it is rolled. A large one is dropped when
+            the segment is released.
+        has_fillers: It has batches that fill gaps. The journal lacks those, so the segment cannot
+            be folded.
+        is_folded: Its batches were dropped to save memory. It appears as one batch, which cannot be
+            read.
     """
 
     def __init__(self, base_offset: int, now_ms: int, config: LogConfig) -> None:

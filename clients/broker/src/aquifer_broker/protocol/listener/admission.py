@@ -91,7 +91,9 @@ class _Logins:
                 del self._alike[key]
 
     def suspects(self, host: str) -> list[OrderedDict[Slot, None]]:
-        """The groups of unauthenticated connections that a flood would be in: those from `host`, and those from the oldest connection's host."""
+        """The groups of unauthenticated connections that a flood would be in: those from `host`,
+        and those from the oldest connection's host.
+        """
         if not self.slots:
             return []
         hosts = (next(iter(self.slots)).host, host)
@@ -146,7 +148,10 @@ class Admission:
         return min(1.0, max((bucket.delay_s() for bucket in self._buckets(listener)), default=0.0))
 
     def admit(self, slot: Slot, descriptor: int) -> bool:
-        """Counts a new connection until `release`. Returns False if it is refused, in which case the caller must close it."""
+        """Counts a new connection until `release`.
+
+        Returns False if it is refused, in which case the caller must close it.
+        """
         listener, host = slot.listener, slot.host
         for bucket in self._buckets(listener):
             bucket.take(1)

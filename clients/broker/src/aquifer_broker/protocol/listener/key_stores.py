@@ -1,4 +1,7 @@
-"""Reads a listener's key store and trust store with the reader of Kafka client properties. A file's content decides its format."""
+"""Reads a listener's key store and trust store with the reader of Kafka client properties.
+
+A file's content decides its format.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -113,7 +113,9 @@ class KafkaServer:
                 connection.abort()
 
     async def close_stalled(self) -> None:
-        """Closes stalled connections, and ends large long polls, while others wait for request budget. It is called periodically."""
+        """Closes stalled connections, and ends large long polls, while others wait for request
+        budget. It is called periodically.
+        """
         if not self.budget.waiting:
             return
         oldest_s = time.monotonic() - self._max_stall_s

@@ -92,7 +92,9 @@ class ListenerTls:
         return context
 
     def client_context(self) -> ssl.SSLContext:
-        """The context for a new connection to another broker: the same certificate, and the truststore or else the system's CAs."""
+        """The context for a new connection to another broker: the same certificate, and the
+        truststore or else the system's CAs.
+        """
         return self._client_context
 
     async def look(self) -> None:

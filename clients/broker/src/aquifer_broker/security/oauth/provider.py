@@ -139,7 +139,9 @@ class ProviderKeys:
                 raise UnavailableError(f"cannot read the keys at {self._name}: {self._failure}")
 
     def _use(self, document: bytes) -> None:
-        """Replaces the keys. It does so even if the new set has no usable key, because the provider has withdrawn the old ones."""
+        """Replaces the keys. It does so even if the new set has no usable key, because the provider
+        has withdrawn the old ones.
+        """
         before, self._keys, self._failure = self._keys, KeySet(document), None
         for key_id, reason in sorted(set(self._keys.skipped) - set(before.skipped)):
             logger.info("signing_key_skipped", url=self._name, key_id=key_id, reason=reason)

@@ -95,7 +95,11 @@ def _algorithm_and_key_names(encoded_header: str) -> tuple[str, str | None, Thum
 
 
 def _user(claims: Mapping[str, Any], claim: str) -> str:
-    """The user name in a claim. Surrounding spaces are refused: Kafka would trim them, which makes two of the provider's users one."""
+    """The user name in a claim.
+
+    Surrounding spaces are refused: Kafka would trim them, which makes two of the provider's users
+    one.
+    """
     name = claims.get(claim)
     if not (isinstance(name, str) and name and name.isprintable() and name == name.strip()):
         raise TokenRefusedError(f"the token's claim {claim} is missing or not a user name")

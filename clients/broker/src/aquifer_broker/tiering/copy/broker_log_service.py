@@ -62,7 +62,9 @@ class BrokerLogs:
         self.read_findings: Callable[[], Awaitable[Sequence[Finding]]] = _no_findings
 
     async def catch_up(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Waits until a leader's log has every record that was acknowledged; False if that fails, or it is not led here."""
+        """Waits until a leader's log has every record that was acknowledged; False if that fails,
+        or it is not led here.
+        """
         if not ((hosted := self._hosted(topic_id_partition)) and hosted.is_leader):
             await self.wait_settled(_SETTLING_S)  # as while its topic moves to the trash
         hosted = self._hosted(topic_id_partition)

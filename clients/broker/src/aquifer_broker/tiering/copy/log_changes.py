@@ -14,7 +14,10 @@ _CHANGES_PER_PAGE: Final = 1000
 
 
 class LogChangeFeed:
-    """Orders the hosted logs by their last change. A caller keeps its own cursor, so a lost response or a second manager loses nothing."""
+    """Orders the hosted logs by their last change.
+
+    A caller keeps its own cursor, so a lost response or a second manager loses nothing.
+    """
 
     def __init__(self, hosted: Callable[[TopicIdPartition], Partition | None]) -> None:
         """`hosted` returns the partition with exactly this topic id, if it is hosted here."""

@@ -64,7 +64,10 @@ class LogUsages:
             await asyncio.sleep(0)
 
     def _cached_share(self) -> float:
-        """Returns the cached bytes per byte of diskless segments. It is an average, because the cache's files mix partitions."""
+        """Returns the cached bytes per byte of diskless segments.
+
+        It is an average, because the cache's files mix partitions.
+        """
         if self.cache is None or not self.cache.size_bytes:
             return 0
         return self.cache.size_bytes / max(

@@ -1,7 +1,8 @@
 """Makes sure that the store has a leader's log, before a conversion deletes the replicas.
 
-Metadata only says where to look. A segment counts once its objects were seen, and if it has the records that the leader has at its
-offsets. Replicas are compacted independently, so a mix of their segments could have a value without its tombstone.
+Metadata only says where to look. A segment counts once its objects were seen, and if it has the
+records that the leader has at its offsets. Replicas are compacted independently, so a mix of their
+segments could have a value without its tombstone.
 """
 
 import asyncio
@@ -74,10 +75,13 @@ class Verification:
         self._discarded: list[RemoteLogSegmentMetadata] = []
 
     async def run(self, end_offset: int, *, max_repeated: int) -> None:
-        """Returns once the store has the log from its start up to an offset, exclusive. Repairs what it can, and waits for the rest.
+        """Returns once the store has the log from its start up to an offset, exclusive.
+
+        Repairs what it can, and waits for the rest.
 
         Args:
-            max_repeated: If earlier calls have seen more segments than this, those are not looked up again.
+            max_repeated: If earlier calls have seen more segments than this, those are not looked
+                up again.
         """
         delay_s = _RETRY_S
         while True:
@@ -210,8 +214,9 @@ def _shared(segment: RemoteLogSegmentMetadata, lineage: dict[int, range], log_st
 def _differs(log: PartitionLog, listed: _Listed) -> bool:
     """Whether the leader has all offsets of a segment, and the bucket must get its records instead.
 
-    Replicas of one lineage differ only in what compaction has removed, so sizes tell. A smaller log that was never compacted is
-    damaged, and replaces nothing. The records of placeholders are never compacted, and may no longer be available.
+    Replicas of one lineage differ only in what compaction has removed, so sizes tell. A smaller log
+    that was never compacted is damaged, and replaces nothing. The records of placeholders are never
+    compacted, and may no longer be available.
     """
     segment, offsets = listed
     if offsets.start < log.local_log_start_offset or any(

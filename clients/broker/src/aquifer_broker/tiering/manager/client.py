@@ -87,7 +87,8 @@ class ManagerClient:
     ) -> Registration:
         """Registers this broker. Idempotent.
 
-        After a move it takes a new incarnation, so that no manager goes on with the roles and settings that it knew before.
+        After a move it takes a new incarnation, so that no manager goes on with the roles and
+        settings that it knew before.
         """
         if self.has_moved:
             self.incarnation = str(KafkaUuid.random())

@@ -40,7 +40,9 @@ class HostedRoles:
         )
 
     def lost_tiering_with_deletion(self, role: PartitionRole) -> bool:
-        """Whether a partition that this broker leads ceased to be tiered with `remote.log.delete.on.disable` (KIP-405)."""
+        """Whether a partition that this broker leads ceased to be tiered with
+        `remote.log.delete.on.disable` (KIP-405).
+        """
         hosted = self.find(role.topic_id_partition)
         if hosted is None or not hosted.is_leader:
             return False

@@ -53,7 +53,10 @@ class ReadBackpressure:
         delay_s: Callable[[], Awaitable[float]] = _loop_delay_s,
         cheap_bytes_per_s: float = CHEAP_BYTES_PER_S,
     ) -> None:
-        """`target_s` and `cheap_bytes_per_s` go to `ReadLimit`. `hot` is the traffic with priority, and `delay_s` measures the loop's lag."""
+        """`target_s` and `cheap_bytes_per_s` go to `ReadLimit`.
+
+        `hot` is the traffic with priority, and `delay_s` measures the loop's lag.
+        """
         self._hot = hot
         self._delay_s = delay_s
         self._limit = ReadLimit(

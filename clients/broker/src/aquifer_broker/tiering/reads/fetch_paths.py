@@ -1,8 +1,10 @@
 """Direct and manager-proxied paths of a remote fetch (`aquifer.remote.fetch.path`).
 
-The direct path is the default, because relaying the bytes through the manager costs CPU time and does not isolate brokers from storage,
-to which they upload. If aborted transactions cannot matter and no fetch quota applies, one plan serves several reads. It is valid only
-with the lineage and the local log start that the broker had before it asked, and is dropped when a planned segment has been deleted.
+The direct path is the default, because relaying the bytes through the manager costs CPU time and
+does not isolate brokers from storage, to which they upload. If aborted transactions cannot matter
+and no fetch quota applies, one plan serves several reads. It is valid only with the lineage and the
+local log start that the broker had before it asked, and is dropped when a planned segment has been
+deleted.
 """
 
 from collections.abc import AsyncIterator, Sequence

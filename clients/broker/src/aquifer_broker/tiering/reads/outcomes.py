@@ -65,7 +65,10 @@ class SegmentOutcomes:
         return await self._snapshots.get(segment.segment_id.id, lambda: self._read(segment))
 
     async def _read(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd:
-        """Reads a segment's open transactions. Without a valid snapshot, the later transaction indexes alone decide them."""
+        """Reads a segment's open transactions.
+
+        Without a valid snapshot, the later transaction indexes alone decide them.
+        """
         snapshot = await fetch_producer_snapshot(self._storage, segment)
         try:
             return open_at_end(snapshot or b"", segment.end_offset)

@@ -1,7 +1,8 @@
 """Fair semaphore for remote reads.
 
-Many cold readers raise the latency of producers on a busy machine, but a fixed limit would starve the readers of a distant store. The limit
-therefore follows the event loop's delay (`aquifer.remote.fetch.max.loop.delay.ms`).
+Many cold readers raise the latency of producers on a busy machine, but a fixed limit would starve
+the readers of a distant store. The limit therefore follows the event loop's delay
+(`aquifer.remote.fetch.max.loop.delay.ms`).
 """
 
 import asyncio
@@ -81,7 +82,10 @@ class ReadPermits(WeightedSemaphore):
         on_used: Callable[[], None] = lambda: None,
         linger_s: float = _LINGER_S,
     ) -> None:
-        """`limit` returns the current number of permits, at least 1. `on_used` is called for each permit that is acquired."""
+        """`limit` returns the current number of permits, at least 1.
+
+        `on_used` is called for each permit that is acquired.
+        """
         super().__init__(math.inf)  # `_fits` applies the adaptive limit
         self.linger_s = linger_s
         self.peak_used = 0

@@ -221,7 +221,9 @@ class RemoteReads:
         return replace(request, rest_bytes=rest_bytes)
 
     def _prioritize(self, wanted: _Read) -> None:
-        """Releases the permits of a reader's completed reads, because it will not collect them until the wanted read is done."""
+        """Releases the permits of a reader's completed reads, because it will not collect them
+        until the wanted read is done.
+        """
         for read in self._reads:
             if read.reader is wanted.reader and read.task.done():
                 read.permit.release()
@@ -259,7 +261,8 @@ class RemoteReads:
                     fetched = await self._path.fetch(request, self._deadline_s)
             except TimeoutError as error:
                 raise DeadlineExceededError(
-                    f"remote read of {request.topic_id_partition} at {request.fetch_offset} took over {self._deadline_s:g} s"
+                    f"remote read of {request.topic_id_partition} at {request.fetch_offset} took "
+                    f"over {self._deadline_s:g} s"
                 ) from error
             run = RecordRun(request.fetch_offset, fetched.pieces)
             span.set_attribute(semconv.BYTES.key, run.size_bytes)

@@ -1,4 +1,6 @@
-"""Limits the bytes that a broker reads from remote storage (`remote.log.manager.fetch.max.bytes.per.second`, KIP-956)."""
+"""Limits the bytes that a broker reads from remote storage
+(`remote.log.manager.fetch.max.bytes.per.second`, KIP-956).
+"""
 
 import math
 import time
@@ -14,7 +16,9 @@ from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 _WINDOW_S: Final = 11.0
 """Kafka's default quota window: the most unused time that a later burst makes up for."""
 _MAX_THROTTLE_MS: Final = 500
-"""The longest throttle. A throttled client also holds back its reads of local partitions, and must notice a raised limit."""
+"""The longest throttle. A throttled client also holds back its reads of local partitions, and must
+notice a raised limit.
+"""
 
 
 class RateLimitedFetchPath:

@@ -38,7 +38,8 @@ class RecordRun:
     """Whole record batches, split into arbitrary pieces that are never joined, to avoid copying."""
 
     def __init__(self, fetch_offset: int, pieces: Sequence[Piece]) -> None:
-        """Indexes the batches. `pieces` are in order and not empty, and `fetch_offset` is the first offset that may be asked for.
+        """Indexes the batches. `pieces` are in order and not empty, and `fetch_offset` is the first
+        offset that may be asked for.
 
         Raises:
             CorruptRecordError: the bytes are not whole batches.
@@ -60,7 +61,10 @@ class RecordRun:
         self.end_offset = end_offset
 
     def part(self, fetch_offset: int, max_bytes: int, *, min_one_batch: bool) -> RunPart:
-        """Returns the batches that fit in `max_bytes`, from the first that reaches an offset. With `min_one_batch` there is at least one."""
+        """Returns the batches that fit in `max_bytes`, from the first that reaches an offset.
+
+        With `min_one_batch` there is at least one.
+        """
         start = self._position_of(fetch_offset)
         limit = start + max_bytes
         if limit >= self.size_bytes:

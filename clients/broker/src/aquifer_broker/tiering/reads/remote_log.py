@@ -54,7 +54,8 @@ _MAX_WAIT_S: Final = 30.0
 class TieredRemoteLog:
     """Implements `handlers.remote_log.RemoteLog`.
 
-    Only searches by time and DeleteRecords need `metadata`, and only transactional records need `outcomes`. A read replica has no `announcer`.
+    Only searches by time and DeleteRecords need `metadata`, and only transactional records need
+    `outcomes`. A read replica has no `announcer`.
 
     Searches, listings and writes of log starts each have a limit that all requests share.
     """
@@ -86,7 +87,8 @@ class TieredRemoteLog:
     async def read(self, request: RemoteReadRequest) -> RemoteRead:
         """Read remote records. If the caller is cancelled, the read continues and fills the cache.
 
-        As in the local log, empty batches at the start are skipped unless no records follow. An accepted gap reads as a filler.
+        As in the local log, empty batches at the start are skipped unless no records follow. An
+        accepted gap reads as a filler.
 
         Raises:
             QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time.
@@ -182,9 +184,11 @@ class TieredRemoteLog:
                 return read
 
     async def _read(self, request: RemoteReadRequest) -> ReadRecords:
-        """Reads in the offset's leader epoch, and then in the next, whose start is a guess if the lineage was restored without a segment.
+        """Reads in the offset's leader epoch, and then in the next, whose start is a guess if the
+        lineage was restored without a segment.
 
-        An epoch has one start, so a segment that has an earlier offset in it is of the same lineage.
+        An epoch has one start, so a segment that has an earlier offset in it is of the same
+        lineage.
         """
         epochs, offset = request.log.leader_epochs, request.fetch_offset
         try:
@@ -299,7 +303,10 @@ def _split_after_empty_batches(pieces: Sequence[Piece]) -> tuple[RecordBatch, Se
 
 
 def _without_records(request: RemoteReadRequest, empty: RecordBatch | None) -> RemoteRead:
-    """Returns a read without records. Its last empty batch moves the consumer's position past the offsets that were read."""
+    """Returns a read without records.
+
+    Its last empty batch moves the consumer's position past the offsets that were read.
+    """
     records = b"" if empty is None else bytes(empty.data)
     return RemoteRead(
         records=records if request.min_one_batch or len(records) <= request.max_bytes else b"",

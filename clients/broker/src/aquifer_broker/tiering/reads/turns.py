@@ -49,17 +49,21 @@ class _Reader:
     def pop(self, now_s: float) -> _Queued | None:
         """Takes the oldest read, or the newest if the reader is moving on to other partitions.
 
-        librdkafka begins each fetch with the next partition. If not all fit into a response, it soon stops asking for the oldest.
+        librdkafka begins each fetch with the next partition. If not all fit into a response, it
+        soon stops asking for the oldest.
         """
         self.queue = sorted(read for read in self.queue if not read.turn.done())
         return self.queue.pop(-1 if now_s < self.moving_until_s else 0) if self.queue else None
 
 
 class ReadTurns:
-    """Queues reads while the source's limit refuses some. Without refusals, every read starts at once.
+    """Queues reads while the source's limit refuses some.
+
+    Without refusals, every read starts at once.
 
     The next turn goes to the reader that has been given the fewest bytes (start-time fair queuing).
-    The number of running reads falls with each refusal and grows slowly with successes, so the source always has one waiting.
+    The number of running reads falls with each refusal and grows slowly with successes, so the
+    source always has one waiting.
     """
 
     def __init__(self) -> None:

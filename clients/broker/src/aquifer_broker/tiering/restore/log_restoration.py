@@ -40,18 +40,22 @@ _LOST: Final = (RemoteResourceNotFoundError, CorruptDataError)
 
 
 class LogRestoration:
-    """Continues a log after its remote part: a leader's that lost records, or a follower's that is behind the leader's local log."""
+    """Continues a log after its remote part: a leader's that lost records, or a follower's that is
+    behind the leader's local log.
+    """
 
     def __init__(self, metadata: RemoteLogMetadataManager, storage: RemoteStorageManager) -> None:
         self._metadata = metadata
         self._storage = storage
 
     async def final_remote_part(self, awaited: AwaitedLog) -> RemotePart:
-        """Fences older leaders and returns the remote part, to which nothing can then be added. Needs only metadata. Idempotent.
+        """Fences older leaders and returns the remote part, to which nothing can then be added.
+
+        Needs only metadata. Idempotent.
 
         Raises:
-            RemoteStorageUnavailableError: Metadata does not respond, or this broker has yet to get a
-                leader epoch above all that are remote.
+            RemoteStorageUnavailableError: Metadata does not respond, or this broker has yet to get
+                a leader epoch above all that are remote.
         """
         tip = awaited.topic_id_partition
         await self._metadata.on_partition_leadership_changes({tip: awaited.leader_epoch}, [])
@@ -99,7 +103,8 @@ class LogRestoration:
         """Implements `replication.follower.RemoteBootstrap`.
 
         Raises:
-            RemoteStorageUnavailableError: The segment is not listed, or remote storage is unavailable; nothing was changed.
+            RemoteStorageUnavailableError: The segment is not listed, or remote storage is
+                unavailable; nothing was changed.
         """
         tip = log.topic_id_partition
         async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
@@ -170,12 +175,17 @@ class LogRestoration:
         )
 
     def _is_lost(self, log: Log, offset: int) -> bool:
-        """Whether to go on without an unlisted segment. A coordinated partition takes writes whether or not this log waits."""
+        """Whether to go on without an unlisted segment.
+
+        A coordinated partition takes writes whether or not this log waits.
+        """
         may_wait = kind_of_log(log).is_replicated or self._metadata.uses_metadata_topic
         return not may_wait or log.losses.gap_at(offset) is not None
 
     async def _without_abandoned_start(self, remote: RemotePart, log: PartitionLog) -> RemotePart:
-        """Ignores a recorded log start above the log's end if the log has records of a later leader than the one that recorded it."""
+        """Ignores a recorded log start above the log's end if the log has records of a later leader
+        than the one that recorded it.
+        """
         last_epoch = log.last_record_epoch
         if last_epoch is None or (remote.recorded_start or 0) <= log.log_end_offset:
             return remote
@@ -223,9 +233,12 @@ class LogRestoration:
 async def _restart_after_loss(
     log: Log, remote: RemotePart, end_offset: int, epoch: int, admit: Callable[[], None]
 ) -> None:
-    """Continues after a lost segment, whose last record was of `epoch`. Metadata supplies the leader epochs.
+    """Continues after a lost segment, whose last record was of `epoch`.
 
-    The producers are unknown. That reveals no aborted record, because each earlier segment has the outcomes of its transactions.
+    Metadata supplies the leader epochs.
+
+    The producers are unknown. That reveals no aborted record, because each earlier segment has the
+    outcomes of its transactions.
     """
     start = min(remote.start_offset, end_offset)
     earlier = [segment for segment in remote.finished if segment.start_offset < end_offset]

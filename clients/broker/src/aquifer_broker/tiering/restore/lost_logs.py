@@ -44,7 +44,10 @@ class LostLogs:
         completed: Callable[[], None],
         released_tails: ReleasedTails | None = None,
     ) -> None:
-        """`completed` is called when a log has all its leader epochs, and must not block. `released_tails` is None without WAL access."""
+        """`completed` is called when a log has all its leader epochs, and must not block.
+
+        `released_tails` is None without WAL access.
+        """
         self._released_tails = released_tails
         self._partitions = partitions
         self._metadata = metadata

@@ -1,4 +1,6 @@
-"""Drops placeholders that a later leader gave up, from a log that leads after all (rule W7 of docs/internals/wal.md)."""
+"""Drops placeholders that a later leader gave up, from a log that leads after all (rule W7 of
+docs/internals/wal.md).
+"""
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
@@ -26,9 +28,11 @@ _Pins = Mapping[WalFileId, tuple[TopicIdPartition, ...]]
 
 
 class ReleasedTails:
-    """Truncates the placeholders that were never committed, with which a replica that missed a leader change may end.
+    """Truncates the placeholders that were never committed, with which a replica that missed a
+    leader change may end.
 
-    The later leader has released their files. Committing them now would leave offsets that can be neither read nor tiered.
+    The later leader has released their files. Committing them now would leave offsets that can be
+    neither read nor tiered.
     """
 
     def __init__(self, metadata: Channel, store: WalStore, view: ClusterView) -> None:
@@ -45,13 +49,16 @@ class ReleasedTails:
     async def drop(
         self, log: PartitionLog, remote_end_offset: int, admit: Callable[[], None]
     ) -> None:
-        """Truncates the released placeholders at the log's end that are neither remote nor known to be committed. Idempotent.
+        """Truncates the released placeholders at the log's end that are neither remote nor known to
+        be committed. Idempotent.
 
-        It stops at the last placeholder whose file is pinned for the partition or, if the catalog lacks it, exists. A file before that
-        may have been lost instead of released, and after a crash the high watermark is too old to tell.
+        It stops at the last placeholder whose file is pinned for the partition or, if the catalog
+        lacks it, exists. A file before that may have been lost instead of released, and after a
+        crash the high watermark is too old to tell.
 
         Raises:
-            AquiferError, TimeoutError: The catalog or the store is unavailable; nothing was changed.
+            AquiferError, TimeoutError: The catalog or the store is unavailable; nothing was
+                changed.
         """
         if not (suspects := list(self._suspects(log, remote_end_offset))):
             return
@@ -93,7 +100,10 @@ class ReleasedTails:
         return partition in pins[file] if file in pins else await self._exists(file)
 
     async def _pins(self) -> _Pins:
-        """Lists the partitions that pin each WAL file. Concurrent callers share a listing, but only one that began after their call."""
+        """Lists the partitions that pin each WAL file.
+
+        Concurrent callers share a listing, but only one that began after their call.
+        """
         shared = self._next_pins
         async with self._listing:
             if not shared:

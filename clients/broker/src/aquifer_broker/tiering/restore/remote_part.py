@@ -132,7 +132,8 @@ async def fetch_lineage(
 ) -> Sequence[LeaderEpochEntry]:
     """The lineage from a log start up to the end of a segment. Raises as `fetch_leader_epochs`.
 
-    The older segments are listed only if the segment's leader had forgotten their epochs, as before a rebuild set the start back.
+    The older segments are listed only if the segment's leader had forgotten their epochs, as before
+    a rebuild set the start back.
     """
     epochs = await fetch_leader_epochs(storage, last, [last])
     if epochs[0].start_offset <= log_start_offset:

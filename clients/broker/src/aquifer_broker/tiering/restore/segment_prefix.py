@@ -33,7 +33,9 @@ logger = structlog.get_logger(__name__)
 _READ_BYTES: Final = 4 << 20
 _CALL_TIMEOUT_S: Final = 30.0
 _MAX_REPLAY_MS: Final = 3_600_000
-"""How far back a log without snapshots is read. It is four times the longest transaction that Kafka allows by default."""
+"""How far back a log without snapshots is read. It is four times the longest transaction that Kafka
+allows by default.
+"""
 
 
 class _Part(NamedTuple):

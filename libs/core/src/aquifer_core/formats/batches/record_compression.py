@@ -25,7 +25,8 @@ def compress_records(
 ) -> bytes:
     """Compresses encoded records; a level of None is the codec's default.
 
-    A result above `limit_bytes` may be incomplete: gzip and lz4, whose high levels can take seconds for a megabyte, stop there.
+    A result above `limit_bytes` may be incomplete: gzip and lz4, whose high levels can take seconds
+    for a megabyte, stop there.
     """
     match codec:
         case CompressionCodec.NONE:

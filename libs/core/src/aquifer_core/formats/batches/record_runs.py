@@ -40,7 +40,10 @@ class _Layout(NamedTuple):
 
 
 def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | None:
-    """Checks the run that starts with record `index` of `count`. Returns None if the caller must check that record by itself."""
+    """Checks the run that starts with record `index` of `count`.
+
+    Returns None if the caller must check that record by itself.
+    """
     try:
         layout = _layout(data, start)
     except IndexError, CorruptRecordError:
@@ -69,7 +72,10 @@ def scan_run(data: bytes, start: int, index: int, count: int) -> RecordRun | Non
 
 
 def _layout(data: bytes, start: int) -> _Layout | None:
-    """Finds the fields of the record at `start`. Returns None if it is malformed, or the next record has another length."""
+    """Finds the fields of the record at `start`.
+
+    Returns None if it is malformed, or the next record has another length.
+    """
     length, at = read_varint(data, start)
     end = at + length
     if length <= 0 or not data.startswith(data[start:at], end):

@@ -16,10 +16,12 @@ _PAUSE_EVERY: Final = 256
 def first_record_since(
     batch: RecordBatch, timestamp_ms: int, start_offset: int
 ) -> tuple[int, int] | None:
-    """Returns timestamp and offset of the first record at or after both `timestamp_ms` and `start_offset`. Call it in a worker thread.
+    """Returns timestamp and offset of the first record at or after both `timestamp_ms` and
+    `start_offset`. Call it in a worker thread.
 
     Raises:
-        CorruptRecordError: The batch cannot be decompressed, or its records do not match its length.
+        CorruptRecordError: The batch cannot be decompressed, or its records do not match its
+            length.
     """
     data = decompress_records(batch.codec, batch.records_data)
     is_append_time = batch.timestamp_type is TimestampType.LOG_APPEND_TIME

@@ -161,7 +161,10 @@ class BatchFilter:
 
 
 def cut_batch(batch: RecordBatch, last_offset: int, omitted: Sequence[range] = ()) -> RecordBatch:
-    """Returns a batch of records that ends at an offset, which must not be below its first. It lacks the `omitted` ones."""
+    """Returns a batch of records that ends at an offset, which must not be below its first.
+
+    It lacks the `omitted` ones.
+    """
     out, count, max_ms = bytearray(), 0, -1
     for offset, timestamp_ms, _, _, tail in _records(batch):
         if offset <= last_offset and not any(offset in each for each in omitted):

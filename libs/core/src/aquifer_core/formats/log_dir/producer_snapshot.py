@@ -1,8 +1,8 @@
 """Producer snapshots: the producer state before an offset (Kafka's ProducerStateManager).
 
-Kafka's entry holds one batch per producer. Aquifer stores more in supplementary entries, which have the same layout and precede the
-producer's own entry. Kafka loads entries into a map by producer id, so the last one replaces them. A reserved negative coordinator
-epoch tells their kind.
+Kafka's entry holds one batch per producer. Aquifer stores more in supplementary entries, which have
+the same layout and precede the producer's own entry. Kafka loads entries into a map by producer id,
+so the last one replaces them. A reserved negative coordinator epoch tells their kind.
 """
 
 from collections.abc import Iterable, Sequence

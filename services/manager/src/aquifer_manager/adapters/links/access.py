@@ -57,7 +57,10 @@ class Access:
         *,
         anyway: bool,
     ) -> None:
-        """Stores the ACLs and quotas if they have changed, or `anyway`. `protected` are the copies that need an ACL here."""
+        """Stores the ACLs and quotas if they have changed, or `anyway`.
+
+        `protected` are the copies that need an ACL here.
+        """
         context, notes, missing = self._context, list[str](), list[str]()
         if not anyway and context.clock.monotonic_s() < self._due_s:
             return
@@ -126,7 +129,9 @@ class Access:
     async def _openness(
         self, source: Source, acls: Collection[Acl] | None, *, anew: bool
     ) -> list[Item]:
-        """The item for a source whose clients need no ACL. The source logs the refusals of that check, so it is made rarely."""
+        """The item for a source whose clients need no ACL. The source logs the refusals of that
+        check, so it is made rarely.
+        """
         if acls is None:
             return [open_source("has no authorizer")]
         if anew or self._allows_everyone is None:
@@ -183,7 +188,10 @@ async def list_acls(source: Source) -> list[Acl] | None:
 def _chosen(
     listed: Collection[Acl], is_linked: Callable[[str], bool], notes: list[str]
 ) -> list[Acl]:
-    """Chooses the ACLs to copy: all but those of single topics that the link leaves out. The metadata service drops its fences."""
+    """Chooses the ACLs to copy: all but those of single topics that the link leaves out.
+
+    The metadata service drops its fences.
+    """
     acls, invalid = set(), set()
     for entry in listed:
         if (topic := topic_of(entry)) is not None and not is_linked(topic):

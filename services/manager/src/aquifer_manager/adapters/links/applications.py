@@ -23,7 +23,9 @@ from aquifer_manager.domain.links.checklist import (
 
 _INTERVAL_S: Final = 10.0
 _PAUSE: Final = 100
-"""A reading of the producers asks about every partition of the source, so the next one waits this many times as long."""
+"""A reading of the producers asks about every partition of the source, so the next one waits this
+many times as long.
+"""
 _LAST_PAUSE: Final = 20
 """Likewise, for the last look of a promotion and after a failure."""
 

@@ -22,7 +22,9 @@ logger = structlog.get_logger(__name__)
 COPIERS: Final = 16
 
 _TOGETHER: Final = 32
-"""The partitions of one fetch. They take their steps at the same time, and so share the calls to the metadata service too."""
+"""The partitions of one fetch. They take their steps at the same time, and so share the calls to
+the metadata service too.
+"""
 
 Due = tuple[TopicCopy, PartitionCopy]
 

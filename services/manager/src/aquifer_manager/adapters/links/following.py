@@ -133,7 +133,8 @@ class Topics:
     ) -> None:
         """Reads the source's topics and offsets, and passes on what has changed.
 
-        `hurried` are about to be promoted. If that `is_forced`, it would not wait for a new copy, so none of them is replaced.
+        `hurried` are about to be promoted. If that `is_forced`, it would not wait for a new copy,
+        so none of them is replaced.
         """
         at_ms = self._context.clock.now_ms()
         now_s, patterns = self._context.clock.monotonic_s(), self._context.patterns
@@ -246,7 +247,10 @@ class Topics:
         *,
         anyway: bool,
     ) -> dict[str, bool]:
-        """Records the protection that copies have gained, before more of their records are fetched. Returns that of the new topics too."""
+        """Records the protection that copies have gained, before more of their records are fetched.
+
+        Returns that of the new topics too.
+        """
         unsettled = [copy for copy in copies if not copy.is_protected]
         found = await self._protection.read(
             source,
@@ -330,7 +334,9 @@ class Topics:
             self._refused.setdefault(name, Failure()).note(error, now_s)
 
     def _may_recopy(self, copy: TopicCopy, *, is_hurried: bool) -> bool:
-        """Whether to start a topic again now. The pauses grow, which spares a source whose tombstones always go too soon.
+        """Whether to start a topic again now.
+
+        The pauses grow, which spares a source whose tombstones always go too soon.
 
         That deletes the copy, so the source must be able to give back every partition.
         """
@@ -395,9 +401,11 @@ class Topics:
 async def _shared_ends(
     source: Source, ends: Sequence[int], logs: Sequence[SourceLog], seen_ms: int
 ) -> list[int] | None:
-    """Lowers the copied ends of the partitions that have lost their tails since the look at `seen_ms`; None if the source refuses.
+    """Lowers the copied ends of the partitions that have lost their tails since the look at
+    `seen_ms`; None if the source refuses.
 
-    A forgotten producer's records take the lost offsets, so the ends alone would not show them. Some may be there already.
+    A forgotten producer's records take the lost offsets, so the ends alone would not show them.
+    Some may be there already.
     """
     fallen = [log for log, end in zip(logs, ends, strict=False) if log.end < end]
     lowered = list(ends)

@@ -116,7 +116,9 @@ class GroupReading:
     async def _ask_for_first_offsets(
         self, address: Address, names: Collection[str], promoting: Mapping[str, int]
     ) -> None:
-        """Names partitions without an offset, because Kafka otherwise omits a first one that an open transaction is about to commit."""
+        """Names partitions without an offset, because Kafka otherwise omits a first one that an
+        open transaction is about to commit.
+        """
         if not promoting:
             return
         # Groups that have offsets only in other topics are the least likely, and come last.

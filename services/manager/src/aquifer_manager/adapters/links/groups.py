@@ -40,7 +40,9 @@ _OTHER_GROUPS: Final = 1_000
 """How many of the groups without an offset in a linked topic are read each time, in turns."""
 _LISTING_S: Final = 120.0
 _STREAMS_METADATA: Final = re.compile(r"A[Qfgv][A-Za-z0-9+/]{10,}=*")
-"""Kafka Streams commits a version and a time beside each offset, in Base64. The version is 1 or 2, and an unknown time is -1."""
+"""Kafka Streams commits a version and a time beside each offset, in Base64. The version is 1 or 2,
+and an unknown time is -1.
+"""
 
 
 class GroupOffsets:
@@ -136,7 +138,9 @@ class GroupOffsets:
         ]
 
     def unsettled(self, topic: str) -> str:
-        """Says why a group's offset in a topic could not be read or stored, as when a transaction is about to change it; usually empty."""
+        """Says why a group's offset in a topic could not be read or stored, as when a transaction
+        is about to change it; usually empty.
+        """
         return self._unsettled.get(topic) or self._unstored.get(topic, "")
 
     async def read(
@@ -149,8 +153,9 @@ class GroupOffsets:
     ) -> None:
         """Reads the offsets in the topics that are being copied, which are given by name.
 
-        The last reading gets the numbers of partitions of the topics that it is `promoting`. Others leave out some groups that had no offset.
-        With `everything`, it asks which offsets are stored here.
+        The last reading gets the numbers of partitions of the topics that it is `promoting`. Others
+        leave out some groups that had no offset. With `everything`, it asks which offsets are
+        stored here.
         """
         patterns, copying = (
             self._context.patterns,
@@ -220,7 +225,9 @@ class GroupOffsets:
     async def store(
         self, copying: Mapping[str, str], doubtful: Collection[str], *, everything: bool
     ) -> None:
-        """Stores the offsets that have changed, or `everything`, and removes those that are gone. The topics are given as ids by name.
+        """Stores the offsets that have changed, or `everything`, and removes those that are gone.
+
+        The topics are given as ids by name.
 
         The offsets of `doubtful` topics may be of another history, and wait.
         """
@@ -262,7 +269,10 @@ class GroupOffsets:
             name: f"{name}: its group offsets are not copied until the source is known to have the same records"
             for name in doubtful
         } | {
-            name: f"{name}: group {shortened(waiting[topic_id])!r} has members here, so it cannot take its offsets from the source; stop them"
+            name: (
+                f"{name}: group {shortened(waiting[topic_id])!r} has members here, so it cannot "
+                "take its offsets from the source; stop them"
+            )
             for name, topic_id in copying.items()
             if topic_id in waiting
         }

@@ -109,7 +109,9 @@ class PartitionCopy:
 
     @property
     def complete_ms(self) -> int:
-        """See `TopicProgress`. It stands still while the copy is doubtful, which passes the doubt on to the next manager."""
+        """See `TopicProgress`. It stands still while the copy is doubtful, which passes the doubt
+        on to the next manager.
+        """
         return self._completeness.complete_ms
 
     @property
@@ -167,7 +169,10 @@ class PartitionCopy:
             self._note_progress()
 
     def doubt_history(self) -> None:
-        """Has the copy's last batch confirmed again. A source that was away may be back from a backup, with the same leader epoch."""
+        """Has the copy's last batch confirmed again.
+
+        A source that was away may be back from a backup, with the same leader epoch.
+        """
         self._checked_epoch = None
 
     def adopt(self, extent: SourceRange) -> None:
@@ -179,7 +184,10 @@ class PartitionCopy:
             self._completeness.complete_ms = self._context.clock.now_ms()
 
     def is_due(self, delay_s: float, *, is_hurried: bool) -> bool:
-        """Whether to take a step now. `delay_s` is the shortest time between two segments, unless a promotion is waiting."""
+        """Whether to take a step now.
+
+        `delay_s` is the shortest time between two segments, unless a promotion is waiting.
+        """
         if is_hurried:
             delay_s = self._comparison_due_ms = 0
         seen, extent, now_s = self.seen, self.extent, self._context.clock.monotonic_s()
@@ -235,9 +243,12 @@ class PartitionCopy:
         await self._known_end(extent)
 
     async def cut_off(self) -> tuple[int, int]:
-        """Prepares a forced promotion. Returns the end of the copied offsets, and how many transactions it has aborted there.
+        """Prepares a forced promotion.
 
-        Uploads beyond that end are deleted, because a rebuild would prefer them to the records that get their offsets.
+        Returns the end of the copied offsets, and how many transactions it has aborted there.
+
+        Uploads beyond that end are deleted, because a rebuild would prefer them to the records that
+        get their offsets.
         """
         parts, extents = self._context.parts, self._context.extents
         extent, beyond, last = await extents.answer(self.where), [], None
@@ -373,15 +384,23 @@ class PartitionCopy:
         offsets = range(seen.start, seen.end)
         lost = lost_offset(extent, offsets, leader_epoch, epoch_end, had_diverged=self.has_diverged)
         if lost is not None:
-            return f"the source has lost records that were copied, at offset {lost} or before, as in an unclean election"
+            return (
+                f"the source has lost records that were copied, at offset {lost} or before, as in "
+                "an unclean election"
+            )
         if has_last and not await self._has_last_batch(source, seen, extent, configs):
-            return f"the source has other records at offset {extent.end_offset - 1} than were copied, as after a restore from a backup"
+            return (
+                f"the source has other records at offset {extent.end_offset - 1} than were "
+                "copied, as after a restore from a backup"
+            )
         return ""
 
     async def _has_last_batch(
         self, source: Source, seen: SourceLog, extent: SourceRange, configs: LinkedConfigs
     ) -> bool:
-        """Compares the copy's last batch with the source's, because a cluster that was restored uses its leader epochs again."""
+        """Compares the copy's last batch with the source's, because a cluster that was restored
+        uses its leader epochs again.
+        """
         context, offset = self._context, extent.end_offset - 1
         reader = SourceReader(context, source, seen, configs)
         while (theirs := await reader.read(offset, extent.last_epoch)) is None:
@@ -422,7 +441,10 @@ class PartitionCopy:
         return UnavailableError(f"{cause}; see `aquifer scrub {shell_arguments(self.where.topic)}`")
 
     async def _known_end(self, extent: SourceRange) -> CopyEnd:
-        """Returns the state at the copy's end. It is read from the last segment unless this manager has written that."""
+        """Returns the state at the copy's end.
+
+        It is read from the last segment unless this manager has written that.
+        """
         if self._end is None or self._end.offset != extent.end_offset:
             self._end = None
             self._end = (
@@ -450,7 +472,10 @@ class PartitionCopy:
     async def _read(
         self, source: Source, reader: SourceReader, seen: SourceLog, segment: NextSegment
     ) -> bool:
-        """Fills a segment until it is full or has the decided records. Returns whether compaction has removed a record from that range."""
+        """Fills a segment until it is full or has the decided records.
+
+        Returns whether compaction has removed a record from that range.
+        """
         is_compacted = False
         while (
             (offset := segment.end.offset) < seen.stable
@@ -479,13 +504,17 @@ class PartitionCopy:
         return is_compacted
 
     async def _store(self, segment: NextSegment, extent: SourceRange) -> None:
-        """Uploads a segment and makes it the log's last. After any failure it is rolled back, which metadata refuses if it was finished."""
+        """Uploads a segment and makes it the log's last.
+
+        After any failure it is rolled back, which metadata refuses if it was finished.
+        """
         parts = self._context.parts
         metadata, data = segment.finish(self.where, parts.clock.now_ms())
         await parts.require_store()
         with parts.telemetry.span("copy linked segment", self.where, segment_attributes(metadata)):
             try:
-                # The epoch keeps a manager that has missed the promotion from uploading offsets that have other records by now.
+                # The epoch keeps a manager that has missed the promotion from uploading offsets
+                # that have other records by now.
                 await parts.metadata.add_remote_log_segment_metadata(
                     metadata, leader_epoch=extent.leader_epoch
                 )

@@ -57,8 +57,10 @@ class Promotion:
     docs/internals/links.md.
 
     Attributes:
-        is_ripe: Nothing has stood in the way at the last look. The next one also reads the configs, groups and ACLs, and decides.
-        review: What the last such look has found; None before it, and while the next one is being prepared.
+        is_ripe: Nothing has stood in the way at the last look. The next one also reads the configs,
+            groups and ACLs, and decides.
+        review: What the last such look has found; None before it, and while the next one is being
+            prepared.
     """
 
     def __init__(self, context: LinkContext, topics: Topics, request: pb.Promotion) -> None:
@@ -156,7 +158,10 @@ class Promotion:
                 yield passing("its last records are compared with the source's").about(copy.name)
 
     async def _late_writes(self, source: Source | None, chosen: Sequence[TopicCopy]) -> list[Item]:
-        """The item for records beyond the ends of the first look. Markers do not count, because a fence lets transactions end."""
+        """The item for records beyond the ends of the first look.
+
+        Markers do not count, because a fence lets transactions end.
+        """
         new = {
             one.seen.partition: one
             for one in _partitions([copy for copy in chosen if copy.source])
@@ -179,7 +184,10 @@ class Promotion:
         ]
 
     async def _look_again(self, source: Source, chosen: Sequence[TopicCopy]) -> list[Item]:
-        """Returns what stands in the way now. The other checks take time, in which the source and the copy's bounds may have changed."""
+        """Returns what stands in the way now.
+
+        The other checks take time, in which the source and the copy's bounds may have changed.
+        """
         at_ms = self._context.clock.now_ms()
         partitions = [one for copy in chosen if copy.source for one in copy.source.partitions]
         logs, ends = await source.logs(partitions), await source.written_ends(partitions)
@@ -273,7 +281,9 @@ class Promotion:
 
 
 async def _unfinished(chosen: Sequence[TopicCopy]) -> list[Item]:
-    """Names the copies that end inside a transaction although the source has none open, as after the loss of a marker there."""
+    """Names the copies that end inside a transaction although the source has none open, as after
+    the loss of a marker there.
+    """
     partitions = _partitions(chosen)
     for start in range(0, len(partitions), _RELOADS):
         await gather_all(partition.reload() for partition in partitions[start : start + _RELOADS])

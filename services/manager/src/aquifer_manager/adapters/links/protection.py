@@ -14,9 +14,11 @@ from aquifer_manager.domain.links.protection import readable_by_all
 
 
 class Protection:
-    """A topic is unprotected if the source has no authorizer, or if its ACLs let a client without a login read, and the link is one.
+    """A topic is unprotected if the source has no authorizer, or if its ACLs let a client without a
+    login read, and the link is one.
 
-    A link with a login cannot tell what others may do, because Kafka hides its super users, its defaults and who can log in.
+    A link with a login cannot tell what others may do, because Kafka hides its super users, its
+    defaults and who can log in.
     """
 
     def __init__(self, context: LinkContext) -> None:
@@ -26,7 +28,10 @@ class Protection:
     async def read(
         self, source: Source, topics: Collection[str], *, anyway: bool
     ) -> dict[str, bool]:
-        """Returns whether each topic is protected. Unless `anyway`, it returns nothing while a source with many ACLs gets a pause."""
+        """Returns whether each topic is protected.
+
+        Unless `anyway`, it returns nothing while a source with many ACLs gets a pause.
+        """
         clock = self._context.clock
         if not topics or not (anyway or clock.monotonic_s() >= self._due_s):
             return {}

@@ -86,10 +86,13 @@ class SourceReader:
         self._last_offset = -1
 
     async def read(self, offset: int, lowest_epoch: int) -> bytes | None:
-        """Returns batches from the one that holds an offset, or from the next. None of them has an epoch below `lowest_epoch`.
+        """Returns batches from the one that holds an offset, or from the next.
+
+        None of them has an epoch below `lowest_epoch`.
 
         Returns:
-            None if the source has throttled the link, and no bytes if it has shown that its decided records end before the offset.
+            None if the source has throttled the link, and no bytes if it has shown that its decided
+            records end before the offset.
 
         Raises:
             SilentError: It has done neither.
@@ -135,7 +138,10 @@ class SourceReader:
         return data
 
     async def _tiered(self, offset: int, lowest_epoch: int, max_bytes: int) -> bytes:
-        """Reads from the segment that the leader itself would choose. Records that an unclean election gave up are thus left out."""
+        """Reads from the segment that the leader itself would choose.
+
+        Records that an unclean election gave up are thus left out.
+        """
         (metadata, storage), partition = self._context.parts.history, self._partition
         if offset > self._last_offset:
             epoch, epoch_end = await self._source.epoch_at(partition, offset, lowest_epoch)

@@ -1,4 +1,6 @@
-"""Runs one link in rounds: it reads the link's state, looks at the source, starts copies, advances a promotion, and reports."""
+"""Runs one link in rounds: it reads the link's state, looks at the source, starts copies, advances
+a promotion, and reports.
+"""
 
 import asyncio
 import json
@@ -53,9 +55,13 @@ _HURRIED_ROUND_S: Final = 0.25
 _DETAILS_S: Final = 5.0
 """The shortest time between two readings of the configs, groups and ACLs."""
 _EVERYTHING_S: Final = 300.0
-"""Group offsets and ACLs are stored this often even if the source has not changed them, since they may have gone here."""
+"""Group offsets and ACLs are stored this often even if the source has not changed them, since they
+may have gone here.
+"""
 _ENTRY_S: Final = 0.001
-"""The pause between two readings grows by this for each partition or offset in them, which bounds the load on both sides."""
+"""The pause between two readings grows by this for each partition or offset in them, which bounds
+the load on both sides.
+"""
 _CONTROL_TIMEOUT_S: Final = 10.0
 _FETCH_TIMEOUT_S: Final = 60.0
 _MAX_BLOCKERS: Final = 20
@@ -180,7 +186,9 @@ class LinkRunner:
             await _failure(self._begin_uploads(self._promotion))
 
     async def _begin_uploads(self, promotion: Promotion) -> None:
-        """Starts the last copies at once, because the first full look takes seconds in which the clients may be stopped."""
+        """Starts the last copies at once, because the first full look takes seconds in which the
+        clients may be stopped.
+        """
         if self._source and not (self._source_problem or promotion.request.force):
             await self._topics.refresh_copies()
             await self._topics.look(
@@ -193,7 +201,9 @@ class LinkRunner:
             self._start_copies()
 
     async def _record(self) -> None:
-        """Has the bucket record new topics before they get a segment, sealed ones before a write, and fences before they exist."""
+        """Has the bucket record new topics before they get a segment, sealed ones before a write,
+        and fences before they exist.
+        """
         context, topics = self._context, self._topics
         new = [copy for copy in topics.copying.values() if not copy.is_recorded]
         has_fences = self._fenced != self._stored_fences
@@ -211,7 +221,9 @@ class LinkRunner:
             topics.sealed = []
 
     async def _look(self, promotion: Promotion | None, *, is_due: bool) -> None:
-        """Reads the source. Group offsets go before the logs, so that no offset is stored for records that the link has not seen."""
+        """Reads the source. Group offsets go before the logs, so that no offset is stored for
+        records that the link has not seen.
+        """
         context, topics, clock = self._context, self._topics, self._context.clock
         now_s = clock.monotonic_s()
         is_late = now_s > max(self._look_due_s, self._looked_s) + _ABSENCE_S

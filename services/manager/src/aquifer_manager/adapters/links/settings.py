@@ -61,7 +61,10 @@ class Settings:
     async def compare(
         self, source: Source, group_types: Mapping[str, str], existing: Collection[str]
     ) -> None:
-        """Reads the source's side. `group_types` is as in `items`, for all topics of the link, and `existing` has all groups."""
+        """Reads the source's side.
+
+        `group_types` is as in `items`, for all topics of the link, and `existing` has all groups.
+        """
         if not self._ours:
             raise UnavailableError("no broker is running here; start one")
         unchecked: list[str] = []
@@ -104,7 +107,10 @@ class Settings:
         self.unchecked = unchecked
 
     async def _configured_groups(self, source: Source, unchecked: list[str]) -> list[str]:
-        """Returns the groups that may have configs. Kafka 4.0 has such configs and cannot list them, so only named groups are found there."""
+        """Returns the groups that may have configs.
+
+        Kafka 4.0 has such configs and cannot list them, so only named groups are found there.
+        """
         if (listed := await source.configured_groups()) is not None:
             return listed
         if not any("consumer" in values.get(_PROTOCOLS, "").lower() for values in self._theirs):
@@ -112,7 +118,8 @@ class Settings:
         asked = samples(self._context.link.groups or ".*")
         if not all(asked.values()):
             unchecked.append(
-                "the configs of groups that have never run, which Kafka before 4.1 cannot list; name every group in --groups, or set their configs here"
+                "the configs of groups that have never run, which Kafka before 4.1 cannot list; "
+                "name every group in --groups, or set their configs here"
             )
         return [name for name, is_name in asked.items() if is_name]
 

@@ -93,7 +93,10 @@ class SourceTopic:
 
 
 class Login:
-    """Kafka's client security properties, ready for connections. Raises `InvalidConfigurationError` for invalid ones."""
+    """Kafka's client security properties, ready for connections.
+
+    Raises `InvalidConfigurationError` for invalid ones.
+    """
 
     def __init__(self, properties: Mapping[str, str]) -> None:
         check_portable(properties)
@@ -173,7 +176,10 @@ class Source:
         }
 
     async def topic_errors(self, names: Collection[str]) -> dict[str, str]:
-        """Returns the name of each topic's error code. A listing does not tell a missing topic from one that the link's user may not describe."""
+        """Returns the name of each topic's error code.
+
+        A listing does not tell a missing topic from one that the link's user may not describe.
+        """
         topics = (await self._metadata(names)).topics if names else ()
         return {row.name: row.error_code.name for row in topics}
 
@@ -191,7 +197,9 @@ class Source:
         }
 
     async def configured_groups(self) -> list[str] | None:
-        """Lists the groups that have configs, whether or not they exist; None if the source cannot, as Kafka before 4.1."""
+        """Lists the groups that have configs, whether or not they exist; None if the source cannot,
+        as Kafka before 4.1.
+        """
         try:
             response = await self.ask(
                 None, "list_config_resources", resource_types=(_GROUP_RESOURCE,)
@@ -215,7 +223,10 @@ class Source:
         }
 
     async def broker_configs(self, broker_id: int, keys: Sequence[str]) -> dict[str, str]:
-        """Reads settings of a broker. One that is set has the value `set` if Kafka hides it, as for a secret or a plugin's key."""
+        """Reads settings of a broker.
+
+        One that is set has the value `set` if Kafka hides it, as for a secret or a plugin's key.
+        """
         address = self.brokers.get(broker_id)
         [result] = await self._configs(address, _BROKER_RESOURCE, [str(broker_id)], tuple(keys))
         if result.error_code:
@@ -270,13 +281,18 @@ class Source:
     async def written_ends(
         self, partitions: Iterable[SourcePartition]
     ) -> dict[SourcePartition, int | AquiferError]:
-        """Lists where the leaders' logs end. A record with `acks=1` is acknowledged while it is still above the high watermark."""
+        """Lists where the leaders' logs end.
+
+        A record with `acks=1` is acknowledged while it is still above the high watermark.
+        """
         return await self._offsets_at(partitions, _LATEST, _DEBUGGER)
 
     async def offsets_since(
         self, partitions: Iterable[SourcePartition], time_ms: int
     ) -> dict[SourcePartition, int | AquiferError]:
-        """Lists the first offset of each partition whose timestamp is at least `time_ms`, or -1 if it has no such record."""
+        """Lists the first offset of each partition whose timestamp is at least `time_ms`, or -1 if
+        it has no such record.
+        """
         return await self._offsets_at(partitions, time_ms, _CONSUMER)
 
     async def _offsets_at(
@@ -359,7 +375,9 @@ class Source:
     async def epoch_at(
         self, partition: SourcePartition, offset: int, lowest: int
     ) -> tuple[int, int]:
-        """Finds the leader epoch of an offset, which is known to be at least `lowest`, and the epoch's end. It reads no record."""
+        """Finds the leader epoch of an offset, which is known to be at least `lowest`, and the
+        epoch's end. It reads no record.
+        """
         low, high, end = max(lowest, 0), max(partition.leader_epoch, 0), LONG_MAX
         while low < high:
             middle = (low + high) // 2
@@ -387,10 +405,12 @@ class Source:
         until: int = 0,
         wait_s: float = 0.5,
     ) -> bytes | None:
-        """Fetches decided batches, aborted ones and markers included, from the replica that the leader chooses.
+        """Fetches decided batches, aborted ones and markers included, from the replica that the
+        leader chooses.
 
         Returns:
-            None if the source has only throttled the link. An empty result comes from a replica whose decided records reach `until`.
+            None if the source has only throttled the link. An empty result comes from a replica
+            whose decided records reach `until`.
         """
         address = partition.leader
         for _ in range(2):

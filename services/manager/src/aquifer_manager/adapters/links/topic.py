@@ -26,7 +26,9 @@ from aquifer_manager.domain.links.checklist import (
 from aquifer_manager.domain.links.configs import LinkedConfigs
 
 QUIET_MS: Final = 3_000
-"""How long the source's end offsets must stay the same before a promotion. That does not prove that its producers have stopped."""
+"""How long the source's end offsets must stay the same before a promotion. That does not prove that
+its producers have stopped.
+"""
 
 _MAX_TEXT: Final = 400
 
@@ -40,8 +42,10 @@ class TopicCopy:
         following: The outcome of giving the copy the source's configs and partitions.
         written_ms: When the source's ends were last seen to change.
         restarts: How often the copy was begun again.
-        is_protected: What the database says of its protection at the source; None until that is known.
-        is_recorded: The bucket has a manifest with this topic. Until then, a rebuild would take its segments for a writable topic's.
+        is_protected: What the database says of its protection at the source; None until that is
+            known.
+        is_recorded: The bucket has a manifest with this topic. Until then, a rebuild would take its
+            segments for a writable topic's.
         is_sealed: This manager has sealed it, so the remedies for a copy no longer apply.
     """
 
@@ -120,7 +124,10 @@ class TopicCopy:
         is_same = source is not None and source.topic_id == self.source_topic_id
         self.source, self._conflict = source if is_same else None, ""
         if source is None:
-            self._conflict = "the source has deleted it, or the link's user may not describe it; delete the copy too, or promote it with --force"
+            self._conflict = (
+                "the source has deleted it, or the link's user may not describe it; delete the "
+                "copy too, or promote it with --force"
+            )
         elif not is_same:
             self._conflict = f"the source has created it again; {conflict_remedy(self.name)}"
 

@@ -17,8 +17,9 @@ def select_candidates(
 ) -> list[RolledSegment]:
     """Selects the rolled segments to copy, oldest first.
 
-    The first is the one that holds `from_offset`, the first offset that is not remote yet. It is copied whole, even if an
-    earlier copy overlaps it. Only segments that end below the last stable offset are selected.
+    The first is the one that holds `from_offset`, the first offset that is not remote yet. It is
+    copied whole, even if an earlier copy overlaps it. Only segments that end below the last stable
+    offset are selected.
     """
     chosen = []
     for segment in segments:

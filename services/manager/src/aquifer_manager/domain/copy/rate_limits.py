@@ -13,7 +13,10 @@ _RECHECK_S: Final = 1.0
 
 
 class CopyRateLimits:
-    """The rate limits of copies. A copy waits for its broker's limit first, so that a slow broker holds none of the shared quota."""
+    """The rate limits of copies.
+
+    A copy waits for its broker's limit first, so that a slow broker holds none of the shared quota.
+    """
 
     def __init__(
         self, total_bytes_per_second: int | None, *, clock: Clock, window_s: float = 1.0

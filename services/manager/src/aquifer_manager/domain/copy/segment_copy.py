@@ -130,8 +130,8 @@ class SegmentCopy:
     async def give_up(self, work: PartitionWork, stored: Uncommitted, *, keep: bool) -> None:
         """Handles a stored segment whose predecessor was not committed.
 
-        Set `keep` if the predecessor's outcome is unknown: `settle` then resolves it and commits this copy. Otherwise this
-        copy is rolled back, now or in a later run.
+        Set `keep` if the predecessor's outcome is unknown: `settle` then resolves it and commits
+        this copy. Otherwise this copy is rolled back, now or in a later run.
         """
         segment = stored.metadata
         self.leave(work, stored)
@@ -261,15 +261,19 @@ class SegmentCopy:
         *,
         upload_ended: bool,
     ) -> None:
-        """Rolls back an unfinished copy. Once it is marked, expiration completes the deletion if this fails.
+        """Rolls back an unfinished copy.
+
+        Once it is marked, expiration completes the deletion if this fails.
 
         A copy that seemed abandoned but has since finished is kept, because metadata rejects the
         mark.
 
-        Sends no leader epoch: a fenced leader must still clean up its own copy, which no other can finish.
+        Sends no leader epoch: a fenced leader must still clean up its own copy, which no other can
+        finish.
 
         Args:
-            upload_ended: whether the upload has certainly ended. If not, the entry is left to the next expiration, which deletes once more.
+            upload_ended: whether the upload has certainly ended. If not, the entry is left to the
+                next expiration, which deletes once more.
 
         Raises:
             AquiferError: it could not be marked.

@@ -37,7 +37,9 @@ class CopyTask:
         segments_per_run: int = 16,
         segments_at_once: int = 3,
     ) -> None:
-        """A run uploads up to `segments_at_once` segments concurrently, and is queued again after `segments_per_run`."""
+        """A run uploads up to `segments_at_once` segments concurrently, and is queued again after
+        `segments_per_run`.
+        """
         self._registry = registry
         self._logs = logs
         self._copies = copies
@@ -113,7 +115,10 @@ class CopyTask:
             return await self._copy_all(assignment, log, candidates)
 
     async def _settle(self, assignment: Assignment) -> None:
-        """Resolves earlier copies. That changes the remote segments without an action, so the tasks that use them are told."""
+        """Resolves earlier copies.
+
+        That changes the remote segments without an action, so the tasks that use them are told.
+        """
         work = assignment.work
         if work.uncommitted or work.failed:
             await self._copies.settle(work, assignment.broker_id)

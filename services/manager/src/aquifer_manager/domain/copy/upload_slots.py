@@ -55,7 +55,10 @@ class UploadSlots:
     """Counts copy runs, extra uploads and stalled uploads."""
 
     def __init__(self, *, per_broker: int, stalled_after_s: float, clock: Clock) -> None:
-        """`per_broker` limits a broker's runs and extra uploads together. An upload is stalled after `stalled_after_s` without progress."""
+        """`per_broker` limits a broker's runs and extra uploads together.
+
+        An upload is stalled after `stalled_after_s` without progress.
+        """
         self._per_broker = per_broker
         self._stalled_after_s = stalled_after_s
         self._clock = clock
@@ -77,8 +80,8 @@ class UploadSlots:
     ) -> None:
         """Registers the scheduler's callbacks.
 
-        `on_free` gets a run that may start now, and `on_lent` is called when `lent` changes. `has_room` tells whether the
-        copy lane has a free slot and no waiting task.
+        `on_free` gets a run that may start now, and `on_lent` is called when `lent` changes.
+        `has_room` tells whether the copy lane has a free slot and no waiting task.
         """
         self._on_free = on_free
         self._on_lent = on_lent

@@ -68,7 +68,9 @@ class Explainer:
         self._rewrites = rewrites
 
     async def explain_partition(self, tip: TopicIdPartition) -> list[Explanation]:
-        """Explain the oldest local and remote segments, unfinished ones, the first cold offset, and pending rewrites."""
+        """Explain the oldest local and remote segments, unfinished ones, the first cold offset, and
+        pending rewrites.
+        """
         evidence = await self._collect_evidence(tip, MostOverdue())
         local = _oldest_local(evidence)
         unfinished = [segment for segment in evidence.chosen() if segment.state is not _FINISHED]

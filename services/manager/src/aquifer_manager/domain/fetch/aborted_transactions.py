@@ -57,11 +57,13 @@ class AbortedTransactions:
         """Distinct aborted transactions in up to `max_bytes` of a segment, from an offset.
 
         The result may include transactions after the range, which consumers ignore. No index is
-        read when no segment from this one on has a transaction index. Markers after the lineage left a
-        segment decide nothing; `last_offset` is that point in the first segment, if the caller knows it.
+        read when no segment from this one on has a transaction index. Markers after the lineage
+        left a segment decide nothing; `last_offset` is that point in the first segment, if the
+        caller knows it.
 
         Raises:
-            RemoteResourceNotFoundError, CorruptDataError: An index is lost, and may have decided a transaction of this segment.
+            RemoteResourceNotFoundError, CorruptDataError: An index is lost, and may have decided a
+                transaction of this segment.
         """
         if last_offset is None:
             last_offset = readable_until(segment, lineage.entries, fetch_offset)
@@ -80,7 +82,8 @@ class AbortedTransactions:
                     data = await self._indexes.index(current, IndexType.TRANSACTION)
                 except RemoteResourceNotFoundError, CorruptDataError:
                     known = None if current is segment else await self._open_before(search, current)
-                    # No size keeps a read below an undecided transaction: after a compaction gap, the first batch may be part of it.
+                    # No size keeps a read below an undecided transaction: after a compaction gap,
+                    # the first batch may be part of it.
                     if known is None or known.undecided:
                         raise
                     chosen.update(dict.fromkeys(known.aborted))
@@ -105,7 +108,8 @@ class AbortedTransactions:
     async def _open_before(
         self, search: _Search, lost: RemoteLogSegmentMetadata
     ) -> OpenAtEnd | None:
-        """Returns the transactions of the searched segment that may end in a lost one or later; None without a valid snapshot.
+        """Returns the transactions of the searched segment that may end in a lost one or later;
+        None without a valid snapshot.
 
         They keep the segment readable when a later segment's transaction index is lost.
         """

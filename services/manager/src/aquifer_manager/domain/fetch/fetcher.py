@@ -97,7 +97,8 @@ class FetchService:
     async def fetch(
         self, request: FetchRequest, timeout_s: float
     ) -> AsyncGenerator[FetchPlan | Piece]:
-        """Yields the plan, then the record batches as they arrive from storage, up to where the lineage leaves the segment.
+        """Yields the plan, then the record batches as they arrive from storage, up to where the
+        lineage leaves the segment.
 
         A gap at a segment's end is skipped, and the plan names the next segment. A plan without a
         segment has no data.

@@ -17,8 +17,10 @@ class FetchRequest:
         lineage: the leader's epochs, for gaps at a segment's end and for aborted transactions.
         reach_bytes: bytes that a reusable plan should cover; 0 for a single-use plan.
         fresh: bypass caches, because an earlier plan named a missing segment.
-        local_log_start_offset: the broker looks up offsets from here on itself; None if not provided.
-        of_read_replica: the broker is a read replica, whose reads must not steer the remote index or use the cluster's quota.
+        local_log_start_offset: the broker looks up offsets from here on itself; None if not
+            provided.
+        of_read_replica: the broker is a read replica, whose reads must not steer the remote index
+            or use the cluster's quota.
     """
 
     topic_id_partition: TopicIdPartition

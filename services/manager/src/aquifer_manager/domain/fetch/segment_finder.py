@@ -112,7 +112,9 @@ class SegmentFinder:
         *,
         local_log_start_offset: int,
     ) -> RemoteLogSegmentMetadata | None:
-        """The first finished segment of a lineage with records at or after a timestamp and an offset; None when none is remote."""
+        """The first finished segment of a lineage with records at or after a timestamp and an
+        offset; None when none is remote.
+        """
 
         def ask() -> Awaitable[RemoteLogSegmentMetadata | None]:
             return self._metadata.find_segment_for_timestamp(tip, lineage, timestamp_ms, min_offset)
@@ -133,7 +135,9 @@ class SegmentFinder:
         *,
         local_log_start_offset: int | None,
     ) -> RemoteLogSegmentMetadata | None:
-        """The first finished segment of a lineage at or after an offset that may have aborted transactions; None when none has."""
+        """The first finished segment of a lineage at or after an offset that may have aborted
+        transactions; None when none has.
+        """
 
         def look(index: RemoteIndex) -> RemoteLogSegmentMetadata | None:
             _check_covers(index, lineage, offset)
@@ -144,7 +148,10 @@ class SegmentFinder:
         return await self._answer(tip, lambda: self._with_transactions(tip, lineage, offset), look)
 
     async def hint[T](self, tip: TopicIdPartition, ask: Callable[[], Awaitable[T]]) -> T | None:
-        """Makes a best-effort metadata lookup. Returns None if metadata does not respond and an index can serve the read."""
+        """Makes a best-effort metadata lookup.
+
+        Returns None if metadata does not respond and an index can serve the read.
+        """
 
         def look(index: RemoteIndex) -> None:
             if index.start_offset is None:

@@ -47,7 +47,10 @@ class SegmentLookup:
         local_log_start_offset: int | None = None,
         fresh: bool = False,
     ) -> RemoteLogSegmentMetadata | None:
-        """Finds a segment with `SegmentFinder.at`, and caches it. `fresh` bypasses both the cache and the local index."""
+        """Finds a segment with `SegmentFinder.at`, and caches it.
+
+        `fresh` bypasses both the cache and the local index.
+        """
         if not fresh and (known := self._remembered(tip, leader_epoch, offset)) is not None:
             return known
         segment = await self._finder.at(

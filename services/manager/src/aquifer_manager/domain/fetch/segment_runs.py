@@ -8,7 +8,9 @@ from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 
 
 class RunLookup:
-    """Looks up runs. Nothing is cached, since the absence of a transaction index can go stale; see `AbortedTransactions`."""
+    """Looks up runs. Nothing is cached, since the absence of a transaction index can go stale; see
+    `AbortedTransactions`.
+    """
 
     def __init__(self, metadata: RemoteLogMetadataManager, finder: SegmentFinder) -> None:
         self._runs = metadata if isinstance(metadata, SegmentRuns) else None

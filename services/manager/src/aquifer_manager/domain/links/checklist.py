@@ -49,7 +49,10 @@ def passing(text: str) -> Item:
 
 def conflict_remedy(topic: str) -> str:
     """What to do about a copy that its source does not continue."""
-    return f"to copy it again, run `aquifer topics delete {shell_arguments(topic)}`; to keep the copy, promote it with --force"
+    return (
+        f"to copy it again, run `aquifer topics delete {shell_arguments(topic)}`; to keep the "
+        "copy, promote it with --force"
+    )
 
 
 def later_start(topic: str, number: int, copy: SourceRange, source_start: int) -> Item | None:
@@ -97,7 +100,10 @@ def left_out_groups(link: str, groups: Collection[str]) -> list[Item]:
 def unasked_groups(groups: Collection[str]) -> list[Item]:
     """The item for groups whose first offsets an open transaction may hide, because there are too many to ask for."""
     what = "there are too many groups and partitions to ask whether these groups are about to commit a first offset"
-    remedy = "let all transactions end and grant the link's user Describe on all transactional ids, promote fewer topics at a time"
+    remedy = (
+        "let all transactions end and grant the link's user Describe on all transactional ids, "
+        "promote fewer topics at a time"
+    )
     return _items(Check.GROUPS, what, groups, remedy)
 
 
@@ -135,7 +141,9 @@ def needed_topics(
 
 
 def unseen_clients(applications: Collection[str], topics: Collection[str]) -> list[Item]:
-    """The items for Streams applications whose topics the source may hide, and for topics whose producers it has not listed."""
+    """The items for Streams applications whose topics the source may hide, and for topics whose
+    producers it has not listed.
+    """
     what = "the link's user may not see the internal topics of these Streams applications"
     unlisted = "the source has not said which producers write to these topics"
     return [
@@ -150,12 +158,17 @@ def setting_items(
     streams: Collection[str],
     unwritable: Collection[str],
 ) -> list[Item]:
-    """The items for stricter settings of the brokers here, for group configs that differ, for groups of the type `streams`, and for topics that nobody may write to."""
+    """The items for stricter settings of the brokers here, for group configs that differ, for
+    groups of the type `streams`, and for topics that nobody may write to.
+    """
     alter = "set them here with `kafka-configs.sh --alter --group GROUP --add-config KEY=VALUE`"
     protocol = "these applications use group.protocol=streams, which this cluster lacks"
     classic = "start them here with group.protocol=classic, and promote with --accept configs"
     denied = "an ACL here denies everyone to write to"
-    lift = "promote with --accept acls, and unless they are to stay read-only, then remove it here with `aquifer acls delete`"
+    lift = (
+        "promote with --accept acls, and unless they are to stay read-only, then remove it here "
+        "with `aquifer acls delete`"
+    )
     return [
         *(Item(Check.ACLS, text, lift) for text in named(denied, unwritable)),
         *(
@@ -179,7 +192,10 @@ def withheld_acls(link: str, first: Sequence[Acl], count: int) -> list[Item]:
     if not count:
         return []
     more = f", and {count - len(first):,} more" if count > len(first) else ""
-    text = f"these ACLs are withheld, because they would also affect other topics here: {', '.join(map(acl_text, first))}{more}"
+    text = (
+        "these ACLs are withheld, because they would also affect other topics here: "
+        f"{', '.join(map(acl_text, first))}{more}"
+    )
     alter = shell_arguments(link, options="--shared-access")
     return [
         _acceptable(

@@ -56,7 +56,8 @@ class LinkedConfigs:
         copied: The configs of the linked topic.
         unknown: The keys that are set at the source, and that this cluster lacks.
         is_tiered: The source may have segments in a bucket.
-        reads_at_once: A fetch without records shows that the source has none. One from a bucket, or from a broker node, may only be slow.
+        reads_at_once: A fetch without records shows that the source has none. One from a bucket, or
+            from a broker node, may only be slow.
     """
 
     copied: Mapping[str, str]
@@ -110,7 +111,9 @@ class LinkedConfigs:
         return (self.retention_ms, self.retention_bytes) != (None, None)
 
     def against(self, overridden: Collection[str]) -> dict[str, str]:
-        """Returns the configs with which the topic behaves as at the source, although this cluster has defaults for some keys."""
+        """Returns the configs with which the topic behaves as at the source, although this cluster
+        has defaults for some keys.
+        """
         age_ms, size_bytes = self.retention_ms, self.retention_bytes
         limits = {
             REMOTE_MINUTES: INT_MAX if age_ms is None else min(INT_MAX, -(-age_ms // 60_000)),

@@ -30,7 +30,8 @@ def lost_offset(
         source: The offsets of the source's log.
         leader_epoch: The present epoch of its leader.
         epoch_end: Its last epoch up to the copy's, with that epoch's end; None if it was not asked.
-        had_diverged: An earlier comparison has failed. A source that has deleted these offsets can no longer refute that.
+        had_diverged: An earlier comparison has failed. A source that has deleted these offsets can
+            no longer refute that.
     """
     last, has_records = copy.end_offset - 1, copy.start_offset < copy.end_offset
     if copy.last_epoch > leader_epoch:
@@ -44,7 +45,9 @@ def lost_offset(
 
 
 def may_be_emptied(configs: LinkedConfigs) -> bool:
-    """Whether fetches without a batch can mean that compaction has emptied the end of a log, and not that the source is slow."""
+    """Whether fetches without a batch can mean that compaction has emptied the end of a log, and
+    not that the source is slow.
+    """
     return configs.reads_at_once and configs.tombstone_ms is not None
 
 

@@ -42,7 +42,8 @@ class CopyEnd:
 
     Attributes:
         lineage: The source's leader epochs. A gap belongs to the epoch before it.
-        transactions: The open transactions, by producer id. No other producer is kept, because this cluster may hand out its id too.
+        transactions: The open transactions, by producer id. No other producer is kept, because this
+            cluster may hand out its id too.
     """
 
     offset: int
@@ -121,7 +122,10 @@ class NextSegment:
         self._append(filler(range(self.end.offset, until), leader_epoch))
 
     def abort_transactions(self, leader_epoch: int, now_ms: int) -> None:
-        """Appends a marker for each open transaction. The leader epoch is this cluster's, so that the source never seems to continue them."""
+        """Appends a marker for each open transaction.
+
+        The leader epoch is this cluster's, so that the source never seems to continue them.
+        """
         for producer in list(self.end.transactions.values()):
             marker = encode_end_txn_batch(
                 _ABORT,
@@ -184,7 +188,10 @@ class NextSegment:
         self.end.lineage.assign(entry.epoch, entry.start_offset)
 
     def _note_transaction(self, batch: RecordBatch, file: SegmentFile) -> None:
-        """Follows the transactions as a replica does. A batch that compaction has emptied begins none, because its marker may be gone."""
+        """Follows the transactions as a replica does.
+
+        A batch that compaction has emptied begins none, because its marker may be gone.
+        """
         transactions, producer_id = self.end.transactions, batch.producer_id
         begun = transactions.get(producer_id)
         if not batch.is_control:
@@ -203,7 +210,8 @@ class NextSegment:
         elif begun is not None:
             if (marker := marker_of(batch)) is None:
                 raise DivergedError(
-                    f"compaction at the source has removed the outcome of the transaction at offset {begun.current_txn_first_offset}"
+                    "compaction at the source has removed the outcome of the transaction at "
+                    f"offset {begun.current_txn_first_offset}"
                 )
             del transactions[producer_id]
             if marker.control_type is ControlRecordType.ABORT:
@@ -216,7 +224,10 @@ class NextSegment:
 
 
 def has_offset(data: bytes, offset: int) -> bool:
-    """Whether a fetch's response reaches an offset. One that cannot be read counts, so that `NextSegment.add` explains it."""
+    """Whether a fetch's response reaches an offset.
+
+    One that cannot be read counts, so that `NextSegment.add` explains it.
+    """
     try:
         return any(batch.last_offset >= offset for batch in iter_batches(data))
     except CorruptRecordError:

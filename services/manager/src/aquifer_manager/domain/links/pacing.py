@@ -12,9 +12,11 @@ _MIN_SEGMENT_BYTES: Final = 256 << 10
 
 
 def automatic_delay_ms(busy_partitions: int) -> int:
-    """The time between two segments of a partition at which a link stores about five small ones a second.
+    """The time between two segments of a partition at which a link stores about five small ones a
+    second.
 
-    Each costs requests and rows of history, whatever its size. The longest time is that after which brokers roll a segment.
+    Each costs requests and rows of history, whatever its size. The longest time is that after which
+    brokers roll a segment.
     """
     return min(_MAX_DELAY_MS, max(_MIN_DELAY_MS, busy_partitions * _MS_PER_SEGMENT))
 

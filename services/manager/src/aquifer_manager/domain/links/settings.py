@@ -17,7 +17,10 @@ def stricter_settings(
     ours: Collection[Mapping[str, str]],
     group_types: Collection[str],
 ) -> Iterator[str]:
-    """Describes the settings that any broker here has stricter than any there. Those of a type of group count only if one moves."""
+    """Describes the settings that any broker here has stricter than any there.
+
+    Those of a type of group count only if one moves.
+    """
     for key in SOURCE_KEYS:
         kind = key.removeprefix("group.").partition(".")[0]
         if kind in ("share", "consumer") and kind not in group_types:

@@ -1,7 +1,9 @@
-"""Finds the values of a compacted copy whose tombstones the source has removed before the link saw them.
+"""Finds the values of a compacted copy whose tombstones the source has removed before the link saw
+them.
 
-A cleaner removes a value when it first meets the tombstone, and the tombstone `delete.retention.ms` later. A copy that is never that far
-behind misses none. Any other is in doubt once it reads a compacted range, and is then compared with the source a second time.
+A cleaner removes a value when it first meets the tombstone, and the tombstone `delete.retention.ms`
+later. A copy that is never that far behind misses none. Any other is in doubt once it reads a
+compacted range, and is then compared with the source a second time.
 """
 
 import hashlib
@@ -20,12 +22,17 @@ _Write = tuple[bytes, int, bool]
 
 
 def may_have_missed(tombstone_ms: int | None, safe_ms: int, now_ms: int) -> bool:
-    """Whether the source may have removed a tombstone that the copy needs. At `safe_ms` it still had every value that the copy lacks a successor of."""
+    """Whether the source may have removed a tombstone that the copy needs.
+
+    At `safe_ms` it still had every value that the copy lacks a successor of.
+    """
     return tombstone_ms is not None and now_ms - safe_ms >= tombstone_ms
 
 
 class Comparison:
-    """Looks for values that the source has removed, and that no later record of their key replaces. Its methods decompress batches.
+    """Looks for values that the source has removed, and that no later record of their key replaces.
+
+    Its methods decompress batches.
 
     Attributes:
         began_ms: The time before the first read.
@@ -66,7 +73,10 @@ class Comparison:
         self.offset = max(self.offset, until)
 
     def is_outdated(self, log_start_offset: int) -> bool:
-        """Whether the copy has a value that the source has erased. Call it at the end of the source's decided records."""
+        """Whether the copy has a value that the source has erased.
+
+        Call it at the end of the source's decided records.
+        """
         return self.is_hopeless or any(at >= log_start_offset for at in self._removed.values())
 
     def _take(self, batch: RecordBatch, original: RecordBatch | None) -> None:

@@ -110,7 +110,8 @@ class LeaderLogs:
                 work.forget_remote_state()
                 return await self.prepare(assignment, max_segments=max_segments)
             await self.report_highest_offset(assignment, copied)
-            # A broker whose last stable offset lags takes only a part, and no new layout says when it would take the rest.
+            # A broker whose last stable offset lags takes only a part, and no new layout says when
+            # it would take the rest.
             self._activate(assignment, TaskType.EXPIRATION)
         if work.copied_offset is not None and log.highest_remote_offset > work.copied_offset:
             log = await self._catch_up(assignment, log, max_segments)
@@ -149,7 +150,10 @@ class LeaderLogs:
         )
 
     async def _count_from(self, assignment: Assignment, offset: int) -> int:
-        """Counts the segments from an offset on, up to the number that one merge needs. That is also the result if metadata does not respond."""
+        """Counts the segments from an offset on, up to the number that one merge needs.
+
+        That is also the result if metadata does not respond.
+        """
         count = 0
         listing = listed_segments(self._metadata, assignment.topic_id_partition, offset)
         try:
@@ -186,7 +190,11 @@ class LeaderLogs:
     async def _begin(
         self, assignment: Assignment, max_segments: int, *, is_ahead: bool = False
     ) -> LogDescription | None:
-        """Starts a leader epoch. Returns the log's description from offset 0, or None if raising its log start has outdated that."""
+        """Starts a leader epoch.
+
+        Returns the log's description from offset 0, or None if raising its log start has outdated
+        that.
+        """
         work, tip = assignment.work, assignment.topic_id_partition
         log = await self.describe(assignment, max_segments=max_segments)
         await self._summaries.announce(tip, assignment.leader_epoch)
@@ -323,7 +331,9 @@ async def find_log_start_offset(
 async def find_recorded_log_start(
     metadata: RemoteLogMetadataManager, log: LogDescription, summary: PartitionSummary | None
 ) -> int | None:
-    """A log's start offset after applying as much of the recorded one as its lineage shares; None if none is recorded."""
+    """A log's start offset after applying as much of the recorded one as its lineage shares; None
+    if none is recorded.
+    """
     tip = log.topic_id_partition
     offset = await _recorded_offset(metadata, tip, summary)
     if offset is None:
@@ -377,7 +387,9 @@ async def _first_remote_offset(
 
 
 def _check_same_epoch(assignment: Assignment) -> None:
-    """Raises `NotLeaderError` if the leader epoch has changed, so that results from one epoch are not cached for the next."""
+    """Raises `NotLeaderError` if the leader epoch has changed, so that results from one epoch are
+    not cached for the next.
+    """
     if assignment.work.leader_epoch != assignment.leader_epoch:
         raise NotLeaderError(
             f"{assignment.topic_id_partition}: the leader epoch changed from"

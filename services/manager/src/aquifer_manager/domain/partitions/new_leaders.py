@@ -1,4 +1,6 @@
-"""Starts the leader epochs of many announced partitions together, so that they share their calls to the broker and to metadata."""
+"""Starts the leader epochs of many announced partitions together, so that they share their calls to
+the broker and to metadata.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
@@ -35,7 +37,9 @@ class NewLeaders:
     async def begin_together(
         self, assignment: Assignment, begin: Callable[[Assignment], Awaitable[None]]
     ) -> None:
-        """Calls `begin` for the next partitions of an assignment's broker, unless that is in progress or few are waiting."""
+        """Calls `begin` for the next partitions of an assignment's broker, unless that is in
+        progress or few are waiting.
+        """
         broker_id = assignment.broker_id
         waiting = self._waiting.get(broker_id, {})
         if broker_id in self._busy or assignment.topic_id_partition not in waiting:

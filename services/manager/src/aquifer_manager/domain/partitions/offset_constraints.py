@@ -70,7 +70,9 @@ class TierOffsets:
 
 
 def check_offsets(offsets: TierOffsets, work: PartitionWork, moment: str) -> None:
-    """Refuses an operation whose offsets break a constraint, and counts and logs that. `moment` names the step for the log.
+    """Refuses an operation whose offsets break a constraint, and counts and logs that.
+
+    `moment` names the step for the log.
 
     Raises:
         PreconditionError: a constraint does not hold (OFFSET_CONSTRAINT); try again later.

@@ -14,7 +14,9 @@ _CONCURRENT_WRITES: Final = 8
 
 
 class RaisedStarts:
-    """The log starts that metadata does not have yet. Unlike the expiration task, this needs no broker and ignores pauses: it deletes nothing.
+    """The log starts that metadata does not have yet.
+
+    Unlike the expiration task, this needs no broker and ignores pauses: it deletes nothing.
 
     Attributes:
         on_pending: Asks the owner to run `record` soon.

@@ -96,10 +96,12 @@ class Registry:
         return list(self._brokers.values())
 
     def incarnation_check(self, address: str) -> Callable[[str], None]:
-        """Returns a check for the incarnation in the response to a request that is about to go to this address.
+        """Returns a check for the incarnation in the response to a request that is about to go to
+        this address.
 
-        If the broker has restarted or turned to another manager, the check ends its lease and raises `UnavailableError`, because
-        the retention settings here may be outdated. A registration that arrives meanwhile is left alone.
+        If the broker has restarted or turned to another manager, the check ends its lease and
+        raises `UnavailableError`, because the retention settings here may be outdated. A
+        registration that arrives meanwhile is left alone.
         """
         asked = [broker for broker in self._brokers.values() if broker.address == address]
 
@@ -141,7 +143,10 @@ class Registry:
         bounds.MANAGED_PARTITIONS.check(len(self._partitions) + len(new))
 
     def lead(self, broker_id: int, roles: Iterable[PartitionRole]) -> set[TopicIdPartition]:
-        """Records that a broker leads these partitions, ignoring outdated leader epochs. Returns the partitions that changed."""
+        """Records that a broker leads these partitions, ignoring outdated leader epochs.
+
+        Returns the partitions that changed.
+        """
         changed = set()
         for role in roles:
             partition = self._partition(role)
@@ -156,7 +161,10 @@ class Registry:
         return changed
 
     def follow(self, broker_id: int, roles: Iterable[PartitionRole]) -> set[TopicIdPartition]:
-        """Records that a broker follows these partitions, ignoring outdated leader epochs. Returns the partitions that changed."""
+        """Records that a broker follows these partitions, ignoring outdated leader epochs.
+
+        Returns the partitions that changed.
+        """
         changed = set()
         for role in roles:
             partition = self._partition(role)

@@ -48,11 +48,13 @@ class IdlePlan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RewriteWait:
-    """The conditions for checking again whether a partition needs a rewrite: its config changes, or one of these is reached.
+    """The conditions for checking again whether a partition needs a rewrite: its config changes, or
+    one of these is reached.
 
     Attributes:
         new_segments: a value of `PartitionWork.new_segments`.
-        log_start_offset: the log start at the last check. A higher one causes a check from the time `trim_ms` on.
+        log_start_offset: the log start at the last check. A higher one causes a check from the time
+            `trim_ms` on.
     """
 
     config: TopicConfig
@@ -68,24 +70,30 @@ class PartitionWork:
 
     Attributes:
         beginning: lock held while a task initializes a new leader epoch.
-        leader_epoch: the epoch for which `announced`, `copied_offset`, `recorded_log_start` and `fenced` hold.
+        leader_epoch: the epoch for which `announced`, `copied_offset`, `recorded_log_start` and
+            `fenced` hold.
         announced: metadata knows this leader epoch, so older leaders are fenced.
         copied_offset: highest remote offset of the lineage; -1: nothing; None: not looked up yet.
         recorded_log_start: log start offset that metadata is known to have.
-        fenced: metadata knows a higher leader epoch; nothing is done until the partition is announced again.
+        fenced: metadata knows a higher leader epoch; nothing is done until the partition is
+            announced again.
         in_progress: unresolved copies, which retention skips.
         begun: started copies, including finished ones that the broker may not know of yet.
         stored: uploaded copies that wait for older ones to commit.
         uncommitted: copies to finish before anything else.
         failed: copies to roll back first.
         probing: the last copy failed, so one at a time is tried until one succeeds.
-        reported_s: monotonic time at which the highest remote offset was last reported to the broker.
+        reported_s: monotonic time at which the highest remote offset was last reported to the
+            broker.
         idle_plan: retention has nothing to delete for now.
-        empty_summary: a summary without segments from the start of the leader epoch, which serves the first expiration run.
-        new_segments: counts this manager's copies, and those of links and other managers that it has found.
+        empty_summary: a summary without segments from the start of the leader epoch, which serves
+            the first expiration run.
+        new_segments: counts this manager's copies, and those of links and other managers that it
+            has found.
         rewrite_blocked_ms: since when something has prevented a rewrite that is due.
         observed: last known state of the local log with its rolled segments.
-        lagging: base offset of the oldest segment that is not remote, and when that was seen first, by the wall clock.
+        lagging: base offset of the oldest segment that is not remote, and when that was seen first,
+            by the wall clock.
     """
 
     topic_id_partition: TopicIdPartition
@@ -123,7 +131,10 @@ class PartitionWork:
         self.fenced = False
 
     def forget_remote_state(self) -> None:
-        """Has the next task ask metadata again. The remote data can be deleted within a leader epoch, by switching tiering off."""
+        """Has the next task ask metadata again.
+
+        The remote data can be deleted within a leader epoch, by switching tiering off.
+        """
         self.announced = False
         self.copied_offset = None
         self.recorded_log_start = -1

@@ -5,7 +5,10 @@ from typing import Final
 
 from aquifer_core.remote_log.partition_role import TopicConfig
 
-EXPIRATION_PAUSED_TEXT: Final = "expiration is paused, as after a recovery or while brokers disagree on a default; see `aquifer status`"
+EXPIRATION_PAUSED_TEXT: Final = (
+    "expiration is paused, as after a recovery or while brokers disagree on a default; see "
+    "`aquifer status`"
+)
 
 _MS_PER_MINUTE: Final = 60_000
 

@@ -45,10 +45,12 @@ class IndexedPartition:
     Attributes:
         wanted: the most recently requested coverage, or None.
         reached: the coverage that the index has.
-        copied: by start offset, segments copied here with their remote log indexes, not appended yet.
+        copied: by start offset, segments copied here with their remote log indexes, not appended
+            yet.
         nothing_until: no segment exists between the covered range and this offset.
         stale_offset: an offset whose segment a reader could not find; the entry may be stale.
-        version, generation: the partition's values in metadata when the index was last compared with it, at `compared_s`.
+        version, generation: the partition's values in metadata when the index was last compared
+            with it, at `compared_s`.
         is_deleted: metadata has no segments of the partition any more.
         is_maintained: tasks set the target coverage, so readers need not.
         used_s: monotonic time of the last update or lookup.

@@ -97,7 +97,10 @@ class RemoteIndexes:
         log_start_offset: int,
         highest_offset: int,
     ) -> None:
-        """Sets the offsets that a partition's index should cover. `highest_offset` is -1 if nothing is remote. Cheap and idempotent."""
+        """Sets the offsets that a partition's index should cover.
+
+        `highest_offset` is -1 if nothing is remote. Cheap and idempotent.
+        """
         if highest_offset < 0 and tip not in self._partitions:
             return
         partition = self._partition(tip)
@@ -165,7 +168,9 @@ class RemoteIndexes:
             self._behind[tip] = None
 
     def is_ready(self, tip: TopicIdPartition) -> bool:
-        """Whether `read` returns immediately: the index is open and idle, and was recently found free of replaced segments."""
+        """Whether `read` returns immediately: the index is open and idle, and was recently found
+        free of replaced segments.
+        """
         partition = self._partitions.get(tip)
         if partition is None:
             return False

@@ -1,6 +1,7 @@
 """Cuts local remote indexes at segments that have been replaced, by any manager.
 
-A replaced segment is usually just missing, but a storage service may still have it in its cache, with values whose tombstones are gone.
+A replaced segment is usually just missing, but a storage service may still have it in its cache,
+with values whose tombstones are gone.
 """
 
 from collections.abc import Sequence

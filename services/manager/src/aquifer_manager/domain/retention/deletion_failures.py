@@ -80,7 +80,10 @@ class DeletionFailures:
         self._failed[key] = self._unpublished[key] = entry
 
     def deleted(self, segment: RemoteLogSegmentMetadata) -> None:
-        """Records a successful deletion, given the segment's prior state. An earlier attempt may have published a failure."""
+        """Records a successful deletion, given the segment's prior state.
+
+        An earlier attempt may have published a failure.
+        """
         key = str(segment.segment_id.id)
         known = self._failed.pop(key, None)
         is_started = segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED

@@ -45,8 +45,9 @@ _NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=
 class ExpirationTask:
     """Plans retention in metadata, advances the log start, then deletes the segments.
 
-    A segment that cannot be deleted stays DELETE_SEGMENT_STARTED, is counted, and is chosen again by the next run; the others continue.
-    An unfinished copy is deleted at the age of `copy_abandoned_after_ms`. The task is queued again after `segments_per_run`.
+    A segment that cannot be deleted stays DELETE_SEGMENT_STARTED, is counted, and is chosen again
+    by the next run; the others continue. An unfinished copy is deleted at the age of
+    `copy_abandoned_after_ms`. The task is queued again after `segments_per_run`.
     """
 
     def __init__(

@@ -16,7 +16,9 @@ from aquifer_manager.domain.scheduling.tasks import Idle
 def idle_plan_of(
     log: LogDescription, policy: RetentionPolicy, plan: RetentionPlan, summary: PartitionSummary
 ) -> IdlePlan | None:
-    """The inputs of a plan that was made after the summary was read; None unless it stays empty while they are unchanged."""
+    """The inputs of a plan that was made after the summary was read; None unless it stays empty
+    while they are unchanged.
+    """
     if (
         plan.candidates
         or plan.new_log_start_offset is not None

@@ -34,16 +34,20 @@ logger = structlog.get_logger(__name__)
 _REASON: Final = PARTITION_DELETED
 _NO_BROKER_ID: Final = -1
 _SEGMENTS_AT_ONCE: Final = 96
-"""For all partitions together. It is more than a storage service works on, so that it can fill the store's bulk requests."""
+"""For all partitions together. It is more than a storage service works on, so that it can fill the
+store's bulk requests.
+"""
 _WRITES_AT_ONCE: Final = 8
 _State = RemotePartitionDeleteState
 _SegmentState = RemoteLogSegmentState
 
 
 class PartitionDeletionTask:
-    """Deletes a marked partition: records STARTED, deletes every segment and then whatever else the store has of it, records FINISHED. Retried forever.
+    """Deletes a marked partition: records STARTED, deletes every segment and then whatever else the
+    store has of it, records FINISHED. Retried forever.
 
-    A copy older than `copy_abandoned_after_ms` writes no more objects. The task is queued again after `segments_per_run`.
+    A copy older than `copy_abandoned_after_ms` writes no more objects. The task is queued again
+    after `segments_per_run`.
     """
 
     def __init__(
@@ -111,7 +115,8 @@ class PartitionDeletionTask:
     async def _list(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
         """Segments to delete, and whether the list is complete.
 
-        Those whose deletion has started come late, because another manager may be deleting them. Recent failures come last.
+        Those whose deletion has started come late, because another manager may be deleting them.
+        Recent failures come last.
         """
         started: list[RemoteLogSegmentMetadata] = []
         segments: list[RemoteLogSegmentMetadata] = []

@@ -18,7 +18,9 @@ _MAX_MERGES: Final = 3
 _MIN_LAST_MERGE: Final = 4
 """The fewest stretches that are worth merging when no more can join them."""
 _TRIM_AFTER_GRACES: Final = 10
-"""Grace periods between trims of a segment. Kafka Streams deletes records every 30 s, and each rewrite leaves a copy for one period."""
+"""Grace periods between trims of a segment. Kafka Streams deletes records every 30 s, and each
+rewrite leaves a copy for one period.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -70,7 +72,10 @@ def plan_rewrites(
     may_merge: bool = True,
     kept_start_offset: int | None = None,
 ) -> Backlog:
-    """Plans for a partition's segments in all states, ordered by start offset. Without a trash, the kept start is the log start."""
+    """Plans for a partition's segments in all states, ordered by start offset.
+
+    Without a trash, the kept start is the log start.
+    """
     stretches = find_stretches(listed, log)
     kept = log.log_start_offset if kept_start_offset is None else kept_start_offset
     kept = max([kept, *(first.rewrite.deleted_below for first in stretches[:1])])
@@ -138,7 +143,9 @@ def _is_small(stretch: Stretch, limits: Limits, max_merges: int) -> bool:
 
 
 def _plan_trim(backlog: Backlog, now_ms: int) -> None:
-    """Plans to rewrite the first segment without its deleted records, which would have left the store had it not been merged."""
+    """Plans to rewrite the first segment without its deleted records, which would have left the
+    store had it not been merged.
+    """
     if not backlog.stretches:
         return
     first = backlog.stretches[0]
@@ -194,7 +201,10 @@ def _plan_compaction(backlog: Backlog, now_ms: int) -> None:
 
 
 def _written_ms(stretch: Stretch) -> int:
-    """Returns when a stretch was first written. It is at most the time of its copy, so that a future timestamp cannot put off compaction."""
+    """Returns when a stretch was first written.
+
+    It is at most the time of its copy, so that a future timestamp cannot put off compaction.
+    """
     return min(
         stretch.rewrite.oldest_timestamp_ms,
         *(segment.event_timestamp_ms for segment in stretch.segments),

@@ -36,7 +36,10 @@ class Transactions:
 
 
 class Inputs:
-    """Reads the inputs of rewrites. Methods raise `AquiferError` if storage is unavailable, or a segment is missing or corrupt."""
+    """Reads the inputs of rewrites.
+
+    Methods raise `AquiferError` if storage is unavailable, or a segment is missing or corrupt.
+    """
 
     def __init__(self, storage: RemoteStorageManager, quota: ByteQuota, clock: Clock) -> None:
         self._storage = storage

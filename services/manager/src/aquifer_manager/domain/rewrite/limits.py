@@ -22,10 +22,13 @@ _MIN_GRACE_MS: Final = 10_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """The limits of a rewritten segment. It expires by its newest record, so its size and span bound how long older records overstay.
+    """The limits of a rewritten segment.
+
+    It expires by its newest record, so its size and span bound how long older records overstay.
 
     Attributes:
-        merge_span_ms, compaction_span_ms: The longest time between the timestamps by which its first and last input would have expired.
+        merge_span_ms, compaction_span_ms: The longest time between the timestamps by which its
+            first and last input would have expired.
         compaction_lag_ms: A record is compacted at this age, whatever the dirty ratio.
         grace_ms: How long replaced segments stay in the store.
     """

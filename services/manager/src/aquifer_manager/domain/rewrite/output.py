@@ -50,7 +50,10 @@ class Output(SegmentFile):
     def metadata(
         self, rewrite: SegmentRewrite, broker_id: int, now_ms: int
     ) -> RemoteLogSegmentMetadata:
-        """Returns the metadata under a new id. It covers all offsets and leader epochs of the inputs, whatever records are left."""
+        """Returns the metadata under a new id.
+
+        It covers all offsets and leader epochs of the inputs, whatever records are left.
+        """
         segments = [segment for stretch in self.inputs for segment in stretch.segments]
         epochs: dict[int, int] = {}
         for segment in segments:

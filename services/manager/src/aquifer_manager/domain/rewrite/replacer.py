@@ -1,6 +1,7 @@
 """Puts one segment in the place of others: begin, upload, commit.
 
-After any failure the output is rolled back. That needs no knowledge of the outcome, because metadata refuses to roll back a committed one.
+After any failure the output is rolled back. That needs no knowledge of the outcome, because
+metadata refuses to roll back a committed one.
 """
 
 from collections.abc import Awaitable, Callable
@@ -85,7 +86,10 @@ class Replacer:
         await self._deletion.roll_back(output)
 
     async def delete_superseded(self, partition: TopicIdPartition) -> bool:
-        """Deletes the stray copies of a compacted partition's segments. Returns False if something forbids compaction for now."""
+        """Deletes the stray copies of a compacted partition's segments.
+
+        Returns False if something forbids compaction for now.
+        """
         if await self.obstacle(partition, compacts=True):
             return False
         await self._deletion.delete_remains(partition, superseded=True)

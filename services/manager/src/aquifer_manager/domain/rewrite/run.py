@@ -48,7 +48,10 @@ class RewriteParts:
 
 
 class RewriteRun:
-    """One run of rewrites for a partition. If a method raises `AquiferError`, the segments replaced until then stay replaced."""
+    """One run of rewrites for a partition.
+
+    If a method raises `AquiferError`, the segments replaced until then stay replaced.
+    """
 
     def __init__(self, parts: RewriteParts, backlog: Backlog) -> None:
         self.actions: list[TaskAction] = []
@@ -75,7 +78,9 @@ class RewriteRun:
             await self._replace(output, replace(rewrite, merges=merges), ActionKind.MERGED)
 
     async def compact(self, stretches: Sequence[Stretch]) -> None:
-        """Makes one compaction pass, oldest first, so that a value is gone before its tombstone, and data before its marker."""
+        """Makes one compaction pass, oldest first, so that a value is gone before its tombstone,
+        and data before its marker.
+        """
         with self._span("compact", stretches):
             transactions = [await self._inputs.transactions(stretch) for stretch in stretches]
             batches = await self._index(stretches, transactions)
@@ -87,7 +92,10 @@ class RewriteRun:
                 at += len(group)
 
     async def _may_have_open_transactions(self, output: Output) -> bool:
-        """Whether a transaction may be open at the end of an input. If none is after the first, only a later batch can open one."""
+        """Whether a transaction may be open at the end of an input.
+
+        If none is after the first, only a later batch can open one.
+        """
         first = output.inputs[0]
         if output.has_transactions or self._kept_start > first.stop:
             return True
@@ -100,8 +108,9 @@ class RewriteRun:
         start, end = first_dirty_offset(stretches), _decided_until(stretches, transactions)
         if end <= start < stretches[-1].stop:
             raise PreconditionError(
-                f"{self._tip} cannot be compacted from offset {end} on, because no segment records the outcome of a transaction there;"
-                " this ends when a later segment is tiered, unless records are missing after it",
+                f"{self._tip} cannot be compacted from offset {end} on, because no segment "
+                "records the outcome of a transaction there; this ends when a later segment is "
+                "tiered, unless records are missing after it",
                 reason=ErrorReason.OFFSET_CONSTRAINT,
             )
         snapshot = await self._inputs.at_end(stretches[-1], IndexType.PRODUCER_SNAPSHOT)
@@ -233,7 +242,9 @@ def _aborted_later(open_at_end: OpenAtEnd | None) -> Sequence[AbortedTransaction
 
 
 def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transactions]) -> int:
-    """The first offset of a transaction whose marker is beyond these stretches or in a gap, and whose outcome no snapshot has."""
+    """The first offset of a transaction whose marker is beyond these stretches or in a gap, and
+    whose outcome no snapshot has.
+    """
     bounds = [stretches[-1].stop]
     for stretch, following, known in zip(
         stretches, [*stretches[1:], None], transactions, strict=True
@@ -251,7 +262,10 @@ def _check_outcomes(
     aborted: Sequence[AbortedTransaction],
     open_at_ends: Sequence[OpenAtEnd | None],
 ) -> None:
-    """Refuses a merge that would lose an abort. A merge keeps only the last snapshot, so no abort may be known from an earlier one alone."""
+    """Refuses a merge that would lose an abort.
+
+    A merge keeps only the last snapshot, so no abort may be known from an earlier one alone.
+    """
     kept = [*aborted, *_aborted_later(open_at_ends[-1])]
     known = {(abort.producer_id, abort.first_offset) for abort in kept}
     for entry in (

@@ -36,7 +36,10 @@ class Stretch:
 
     @cached_property
     def rewrite(self) -> SegmentRewrite:
-        """The rewrite history of the whole stretch. Overlapping copies count as neither compacted nor free of deleted records."""
+        """The rewrite history of the whole stretch.
+
+        Overlapping copies count as neither compacted nor free of deleted records.
+        """
         known = [
             segment.rewrite or SegmentRewrite(oldest_timestamp_ms=segment.age_mark_ms)
             for segment in self.segments
@@ -65,7 +68,9 @@ class Stretch:
 def find_stretches(
     listed: Iterable[RemoteLogSegmentMetadata], log: LogDescription
 ) -> list[Stretch]:
-    """Groups segments, ordered by start offset, into the stretches that are released and have records at or above the log start."""
+    """Groups segments, ordered by start offset, into the stretches that are released and have
+    records at or above the log start.
+    """
     stretches: list[Stretch] = []
     for segment in listed:
         if segment.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED:

@@ -53,7 +53,8 @@ class Successors:
     async def deletable(
         self, candidates: Sequence[RetentionCandidate], log_start_offset: int
     ) -> tuple[list[RetentionCandidate], list[AquiferError]]:
-        """Returns the candidates of one partition that may be deleted, and an error for each that is the only holder of some offsets.
+        """Returns the candidates of one partition that may be deleted, and an error for each that
+        is the only holder of some offsets.
 
         Raises:
             AquiferError: Metadata or the store did not respond.
@@ -98,6 +99,7 @@ class Successors:
 def _only_copy(segment: RemoteLogSegmentMetadata, offsets: Sequence[range]) -> AquiferError:
     tip = segment.topic_id_partition
     return PreconditionError(
-        f"replaced segment {segment.segment_id.id} is kept, because no other has offsets {ranges_text(offsets)} of"
-        f" {tip.topic}-{tip.partition} in the store; run `aquifer scrub --heal {shell_arguments(tip.topic, tip.partition)}`"
+        f"replaced segment {segment.segment_id.id} is kept, because no other has offsets "
+        f"{ranges_text(offsets)} of {tip.topic}-{tip.partition} in the store; run "
+        f"`aquifer scrub --heal {shell_arguments(tip.topic, tip.partition)}`"
     )

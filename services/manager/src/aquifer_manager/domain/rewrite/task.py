@@ -44,7 +44,9 @@ FindKeptStart = Callable[[TopicIdPartition, int], Awaitable[int]]
 
 
 class RewriteTask:
-    """Runs a partition's rewrites. It lists the segments only when something may be due, because most runs have nothing to do.
+    """Runs a partition's rewrites.
+
+    It lists the segments only when something may be due, because most runs have nothing to do.
 
     If `may_merge` is False, the task only compacts. Without `find_kept_start`, there is no trash.
     """
@@ -159,7 +161,8 @@ class RewriteTask:
         return TaskOutcome()
 
     async def _delete_superseded(self, backlog: Backlog) -> bool:
-        """Deletes the copies that a crash or a lost region has left without a manifest, and returns False if that must be tried again.
+        """Deletes the copies that a crash or a lost region has left without a manifest, and returns
+        False if that must be tried again.
 
         They may hold erased values, and storage's own sweep takes up to two days.
         """
@@ -187,7 +190,10 @@ class RewriteTask:
         if not backlog.due:
             if backlog.foreign is None:
                 return ""
-            return f"offset {backlog.foreign} is in a segment with records that an earlier leader lost; delete the records up to its end"
+            return (
+                f"offset {backlog.foreign} is in a segment with records that an earlier leader "
+                "lost; delete the records up to its end"
+            )
         obstacle = await self._parts.replacer.obstacle(
             backlog.log.topic_id_partition, compacts=bool(backlog.compaction)
         )

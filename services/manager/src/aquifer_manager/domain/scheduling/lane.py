@@ -32,7 +32,9 @@ logger = structlog.get_logger(__name__)
 _SWEPT_PER_INTERVAL: Final = 50
 _MAX_SWEEP_INTERVALS: Final = 120
 _SETTLING_SHARE: Final = 0.5
-"""The share of the interval between a change and the run that it causes. A copy changes a log several times within seconds."""
+"""The share of the interval between a change and the run that it causes. A copy changes a log
+several times within seconds.
+"""
 _MAX_STALE_ENTRIES: Final = 1000
 _POSTPONED_S: Final = 10.0
 _MAX_POSTPONED_MS: Final = 300_000
@@ -83,13 +85,14 @@ class TaskLane:
     interval. The cost is that a missed change goes unnoticed until the sweep reaches the task,
     which can take about 120 intervals.
 
-    A failed task is always scheduled again, whatever it raised. A task that was removed while it ran is dropped when that run ends.
-    The oldest due task goes first, so none starves. Runs begin in an empty context: each is the root of its own trace.
+    A failed task is always scheduled again, whatever it raised. A task that was removed while it
+    ran is dropped when that run ends. The oldest due task goes first, so none starves. Runs begin
+    in an empty context: each is the root of its own trace.
 
-    An idle task runs only when its time has come, when it is activated, or when the sweep reaches it.
-    `run` starts the lane. `gate` blocks the runs that nobody requested. `lent` returns the slots that stalled runs have lent out, minus those
-    borrowed; call `wake` when it changes. While `gives_way` is true of a partition, its
-    periodic runs wait, for up to five minutes.
+    An idle task runs only when its time has come, when it is activated, or when the sweep reaches
+    it. `run` starts the lane. `gate` blocks the runs that nobody requested. `lent` returns the
+    slots that stalled runs have lent out, minus those borrowed; call `wake` when it changes. While
+    `gives_way` is true of a partition, its periodic runs wait, for up to five minutes.
     """
 
     def __init__(
@@ -164,7 +167,10 @@ class TaskLane:
             self._schedule(entry, 0.0)
 
     def activate(self, key: TaskKey, change: LogChange | None = None) -> None:
-        """Has an idle task run within the interval, unless it does not depend on the given change. Unknown tasks are ignored."""
+        """Has an idle task run within the interval, unless it does not depend on the given change.
+
+        Unknown tasks are ignored.
+        """
         entry = self._entries.get(key)
         if entry is None:
             return

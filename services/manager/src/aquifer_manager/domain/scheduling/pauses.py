@@ -86,12 +86,14 @@ class PausedTasks:
     async def pause(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> bool:
-        """Pauses this manager's tasks at once, and then those of all managers. Returns whether the pause is durable. Idempotent.
+        """Pauses this manager's tasks at once, and then those of all managers.
+
+        Returns whether the pause is durable. Idempotent.
 
         Raises:
             InvalidRequestError: see `check_new_pauses`.
-            RemoteStorageUnavailableError: metadata could not be updated; the pause applies to this manager
-                only.
+            RemoteStorageUnavailableError: metadata could not be updated; the pause applies to this
+                manager only.
         """
         check_new_pauses(targets, paused_by, reason)
         new = {

@@ -128,7 +128,10 @@ class Scheduler:
         )
 
     async def sweep(self) -> None:
-        """Activates some idle tasks of each type, and follows jumps of the wall clock. Call it once per task interval."""
+        """Activates some idle tasks of each type, and follows jumps of the wall clock.
+
+        Call it once per task interval.
+        """
         offset_ms = self._wall_offset_ms()
         has_jumped = abs(offset_ms - self._clock_offset_ms) > _CLOCK_JUMP_MS
         if has_jumped:
@@ -191,7 +194,9 @@ class Scheduler:
         return expiry_time_ms(self._clock) - round(self._clock.monotonic_s() * 1000)
 
     async def _run(self, runner: TaskRunner, key: TaskKey) -> TaskOutcome:
-        """Runs a task. If it may have changed the partition's remote segments, the partition's other tasks look again."""
+        """Runs a task. If it may have changed the partition's remote segments, the partition's
+        other tasks look again.
+        """
         may_have_changed = True
         try:
             outcome = await runner(key)

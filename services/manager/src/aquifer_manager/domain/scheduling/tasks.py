@@ -100,9 +100,11 @@ class TaskOutcome:
     """Result of a successful run.
 
     Attributes:
-        more_work: the run stopped early; a task is due again immediately, and a scrub must be repeated by its caller.
+        more_work: the run stopped early; a task is due again immediately, and a scrub must be
+            repeated by its caller.
         finished: the task is complete and will not run again.
-        deferred: the run ended because it would have had to wait. One that did nothing counts neither as success nor as failure.
+        deferred: the run ended because it would have had to wait. One that did nothing counts
+            neither as success nor as failure.
         retry_in_s: how long to wait; None if unknown.
         idle: set if the task need not run at every interval.
     """
@@ -122,7 +124,8 @@ class TaskState:
     Attributes:
         next_run_in_ms: 0: due; -1: not scheduled (running or paused).
         since_success_ms: -1: never succeeded.
-        without_success_ms: since the last success, or since the task was added or stopped being idle; 0 while it is idle.
+        without_success_ms: since the last success, or since the task was added or stopped being
+            idle; 0 while it is idle.
         last_error_reason: empty when the last run succeeded.
         deferred: the last run ended because it would have had to wait.
     """

@@ -19,7 +19,10 @@ class Coverage:
         self._open = {epoch: [offsets] for epoch, offsets in segment.epoch_ranges().items()}
 
     def note(self, other: RemoteLogSegmentMetadata) -> None:
-        """Subtracts another stored segment, if it is finished. One of an earlier generation may have records that were removed since."""
+        """Subtracts another stored segment, if it is finished.
+
+        One of an earlier generation may have records that were removed since.
+        """
         if (
             other.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED
             or other.segment_id == self.segment.segment_id

@@ -33,7 +33,10 @@ def local_copies(log: LogDescription, segment: RemoteLogSegmentMetadata) -> list
 def replaces(
     copies: Sequence[RolledSegment], segment: RemoteLogSegmentMetadata, log_start_offset: int
 ) -> bool:
-    """Whether the copies have all its records. Fewer bytes for the same offsets mean that the leader has lost or compacted some."""
+    """Whether the copies have all its records.
+
+    Fewer bytes for the same offsets mean that the leader has lost or compacted some.
+    """
     held = [range(copy.base_offset, copy.end_offset + 1) for copy in copies]
     if not copies or without([offsets_of(segment, log_start_offset)], held):
         return False

@@ -22,7 +22,9 @@ class ExtraReason(StrEnum):
     PARTITION_DELETED = "PARTITION_DELETED"
     """The deletion of its partition has finished."""
     NOT_IN_METADATA = "NOT_IN_METADATA"
-    """Metadata never knew it, and every record of it is in another segment, waits locally to be copied, or is below the log start."""
+    """Metadata never knew it, and every record of it is in another segment, waits locally to be
+    copied, or is below the log start.
+    """
     MAY_BE_THE_ONLY_COPY = "MAY_BE_THE_ONLY_COPY"
     """Metadata never knew it, and it has records that may exist nowhere else."""
     PARTITION_UNKNOWN = "PARTITION_UNKNOWN"
@@ -52,7 +54,9 @@ class PartitionKnowledge:
 async def partition_knowledge(
     metadata: RemoteLogMetadataManager, tip: TopicIdPartition, epochs: Iterable[int]
 ) -> PartitionKnowledge:
-    """Loads what metadata knows of a partition besides its segments. `epochs` are the leader epochs that may have had copies.
+    """Loads what metadata knows of a partition besides its segments.
+
+    `epochs` are the leader epochs that may have had copies.
 
     Raises:
         RemoteStorageUnavailableError: metadata did not respond; nothing is concluded.

@@ -183,7 +183,10 @@ class ScrubRepair:
     async def _copy_again(
         self, assignment: Assignment, segment: RemoteLogSegmentMetadata, *, parts: bool
     ) -> bool:
-        """Copies a lost segment's records again, and returns whether that restored all. An incomplete copy is made only with `parts`."""
+        """Copies a lost segment's records again, and returns whether that restored all.
+
+        An incomplete copy is made only with `parts`.
+        """
         tip, broker = assignment.topic_id_partition, self._logs.broker(assignment)
         await self._logs.prepare(assignment)
         sources = await self._sources(assignment, segment)

@@ -25,7 +25,10 @@ _FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
 class ReplacedCopies:
-    """Finds and restores the segments that a lost one replaced. Methods raise `AquiferError` if metadata or the store fails."""
+    """Finds and restores the segments that a lost one replaced.
+
+    Methods raise `AquiferError` if metadata or the store fails.
+    """
 
     def __init__(
         self, storage: RemoteStorageManager, metadata: RemoteLogMetadataManager, clock: Clock
@@ -35,7 +38,9 @@ class ReplacedCopies:
         self._clock = clock
 
     async def of(self, lost: RemoteLogSegmentMetadata) -> list[RemoteLogSegmentMetadata]:
-        """Returns the replaced segments within a lost one's offsets that are intact and cannot bring back an erased key."""
+        """Returns the replaced segments within a lost one's offsets that are intact and cannot
+        bring back an erased key.
+        """
         if not lost.generation:
             return []
         async with closing(

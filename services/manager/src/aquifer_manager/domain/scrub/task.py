@@ -218,7 +218,9 @@ class ScrubTask:
         return None
 
     async def _noted_if_readable(self, finding: TaskAction) -> TaskAction:
-        """Adds a warning if part of a damaged segment is still readable, because accepting the loss gives up that part too."""
+        """Adds a warning if part of a damaged segment is still readable, because accepting the loss
+        gives up that part too.
+        """
         if finding.action is ActionKind.EXTRA or finding.remedy is not Remedy.NONE:
             return finding
         segment = finding.segment

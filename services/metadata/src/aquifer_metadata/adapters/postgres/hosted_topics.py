@@ -1,7 +1,8 @@
 """The topics that brokers host: those that exist, and the hidden ones in the trash.
 
-A hidden topic keeps its rows in every table that is keyed by topic id. Only its own row moves to `deleted_topic`, which frees its
-name. So a query of `topic` finds what clients see, and whatever protects records reads this union instead.
+A hidden topic keeps its rows in every table that is keyed by topic id. Only its own row moves to
+`deleted_topic`, which frees its name. So a query of `topic` finds what clients see, and whatever
+protects records reads this union instead.
 """
 
 from typing import Final

@@ -68,11 +68,12 @@ async def migrate(
     lock_wait_s: float = 60.0,
     index_wait_s: float = 600.0,
 ) -> None:
-    """Migrates the schema to a revision, forward or back; idempotent, safe from several replicas at once.
+    """Migrates the schema to a revision, forward or back; idempotent, safe from several replicas at
+    once.
 
-    Each step is its own transaction. Statements wait at most `options.lock_timeout_ms` for a table lock, so a
-    migration fails instead of blocking traffic and can be rerun. Large indexes are built concurrently; see
-    `migrations.online_indexes`.
+    Each step is its own transaction. Statements wait at most `options.lock_timeout_ms` for a table
+    lock, so a migration fails instead of blocking traffic and can be rerun. Large indexes are built
+    concurrently; see `migrations.online_indexes`.
 
     Args:
         revision: `head`, `base` or the name of one.
@@ -81,9 +82,11 @@ async def migrate(
 
     Raises:
         InvalidConfigurationError: PostgreSQL is too old, or the revision is unknown.
-        PreconditionError: the schema is newer than this service knows, a process before the previous release runs, another
-            migration holds the lock, or a table is in use for longer than the lock timeout.
-        RemoteStorageUnavailableError: PostgreSQL is unavailable or the connection was lost; a retry resumes.
+        PreconditionError: the schema is newer than this service knows, a process before the
+            previous release runs, another migration holds the lock, or a table is in use for longer
+            than the lock timeout.
+        RemoteStorageUnavailableError: PostgreSQL is unavailable or the connection was lost; a retry
+            resumes.
     """
     async with Database(options) as database:
         (await database.read(describe_server)).check()
@@ -215,7 +218,10 @@ async def _run_with_lock_timeout(
         cause = _first_cause(error)
         if connection.invalidated:
             raise RemoteStorageUnavailableError(
-                f"the database connection broke while the schema was migrated: {describe(getattr(cause, 'orig', cause))}; run it again to resume",
+                (
+                    "the database connection broke while the schema was migrated: "
+                    f"{describe(getattr(cause, 'orig', cause))}; run it again to resume"
+                ),
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
             ) from cause
         if getattr(getattr(cause, "orig", None), "sqlstate", None) not in _LOCK_FAILURES:

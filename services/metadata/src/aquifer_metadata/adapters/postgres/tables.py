@@ -151,7 +151,8 @@ Index(
     postgresql_where=text("finished_version IS NOT NULL AND NOT referenced"),
 )
 
-# The trigger `keep_recent_epochs` leaves a partition its last 32 rows. A leader looks for the latest epoch that has a copy.
+# The trigger `keep_recent_epochs` leaves a partition its last 32 rows. A leader looks for the
+# latest epoch that has a copy.
 remote_log_epoch = _table(
     "remote_log_epoch",
     *_partition_key(),
@@ -321,7 +322,8 @@ topic_partition = _table(
     Column("directories", JSONB, nullable=False, server_default="{}"),
     Column("missing_replicas", JSONB, nullable=False, server_default="{}"),
     Column("min_resume_offset", BigInteger, nullable=False, server_default="0"),
-    # The last high watermark that a leader has reported. It is not in `partition_bounds`, where it could hide a fall from the audit.
+    # The last high watermark that a leader has reported. It is not in `partition_bounds`, where it
+    # could hide a fall from the audit.
     Column("reported_end", BigInteger, nullable=False, server_default="0"),
     # The latest leader recoveries as [leader epoch, resume offset], newest first.
     Column("resumed_at", JSONB, nullable=False, server_default="[]"),
@@ -334,7 +336,8 @@ deleted_topic = _table(
     Column("topic_id", Uuid, primary_key=True),
     Column("name", Text, nullable=False),
     Column("configs", JSONB, nullable=False),
-    # Empty if the topic is hidden. Otherwise the replicas, ISR, epochs and known bounds of each partition, in the order of their numbers.
+    # Empty if the topic is hidden. Otherwise the replicas, ISR, epochs and known bounds of each
+    # partition, in the order of their numbers.
     Column("partitions", JSONB, nullable=False),
     # The topic's former rows in `group_offset` and `share_state`.
     Column("group_offsets", JSONB, nullable=False),
@@ -345,7 +348,8 @@ deleted_topic = _table(
     Column("restored_from", Uuid),
 )
 
-# The fields of `KeptStart`, for the partitions whose log start has risen. Stored by 0.7.0: a row from a manifest has no topic. Stored by 0.6.0: none has.
+# The fields of `KeptStart`, for the partitions whose log start has risen. Stored by 0.7.0: a row
+# from a manifest has no topic. Stored by 0.6.0: none has.
 kept_start = _table(
     "kept_start",
     *_partition_key(),
@@ -412,7 +416,8 @@ group_offset = _table(
     # When the retention started; null until a coordinator that stores its groups has seen the offset.
     Column("retained_from_ms", BigInteger),
     Column("topic_id", Uuid),
-    # A first or a lower offset sets it to 0, and then to the number of a manifest that will have the offset. Null once no rebuild would undo the offset.
+    # A first or a lower offset sets it to 0, and then to the number of a manifest that will have
+    # the offset. Null once no rebuild would undo the offset.
     Column("awaited_sequence", BigInteger),
     Index("group_offset_by_partition", "topic", "partition"),
 )

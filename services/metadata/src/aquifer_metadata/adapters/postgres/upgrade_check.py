@@ -18,7 +18,10 @@ _FIRST_WITH_KAFKA_REPORTS: Final = "0019"
 _LISTENER: Final = text(f"""
 SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND query LIKE 'LISTEN "{CHANNEL}"%')
 """)
-_LEASES: Final = "SELECT 'broker ' || broker_id AS name, lease_expires_at AS sign FROM broker WHERE alive AND lease_expires_at > now()"
+_LEASES: Final = (
+    "SELECT 'broker ' || broker_id AS name, lease_expires_at AS sign FROM broker WHERE alive AND "
+    "lease_expires_at > now()"
+)
 _KAFKA_REPORTS: Final = f"""
 SELECT 'the plugin of Apache Kafka''s broker ' || broker_id, reported_at FROM kafka_broker WHERE reported_at > now() - interval '{_WATCH_S} s'
 """
@@ -28,7 +31,9 @@ _FEATURES: Final = text(
 
 
 async def check_may_migrate(database: Database, current: str) -> None:
-    """Raises `PreconditionError` if a process that is older than the previous release serves the schema `current`. It changes nothing."""
+    """Raises `PreconditionError` if a process that is older than the previous release serves the
+    schema `current`. It changes nothing.
+    """
     if current >= previous_release.SCHEMA:
         running = await _unsupported_broker(database)
     elif await database.scalar(_LISTENER):
@@ -37,9 +42,10 @@ async def check_may_migrate(database: Database, current: str) -> None:
         running = await _renewing_process(database, current)
     if running:
         raise PreconditionError(
-            f"{running} of a release before {previous_release.VERSION} is running, so the schema stays at {current};"
-            f" a rolling upgrade is possible only from {previous_release.VERSION}. Either stop all of Aquifer's services and brokers"
-            f" and migrate again, or first upgrade all of them to {previous_release.VERSION}",
+            f"{running} of a release before {previous_release.VERSION} is running, so the schema "
+            f"stays at {current}; a rolling upgrade is possible only from "
+            f"{previous_release.VERSION}. Either stop all of Aquifer's services and brokers and "
+            f"migrate again, or first upgrade all of them to {previous_release.VERSION}",
             reason=ErrorReason.SCHEMA_MISMATCH,
             metadata={"found": current},
         )
@@ -54,7 +60,10 @@ async def _unsupported_broker(database: Database) -> str | None:
 
 
 async def _renewing_process(database: Database, current: str) -> str | None:
-    """Names a process that renews its lease or its report. A pooler hides the metadata service, and a killed broker's lease lasts a while."""
+    """Names a process that renews its lease or its report.
+
+    A pooler hides the metadata service, and a killed broker's lease lasts a while.
+    """
     has_reports = current >= _FIRST_WITH_KAFKA_REPORTS
     query = text(f"{_LEASES} UNION ALL {_KAFKA_REPORTS}" if has_reports else _LEASES)
     first = set(map(tuple, await database.rows(query)))

@@ -21,7 +21,8 @@ def check_convertible(topic: TopicInfo, brokers: Iterable[BrokerInfo]) -> None:
 
 
 def check_copies_redundant(now: ConversionStatus, tiered: Container[int]) -> None:
-    """Raises `InvalidConfigurationError` unless the brokers' disks hold all records in the segments that a cancellation deletes.
+    """Raises `InvalidConfigurationError` unless the brokers' disks hold all records in the segments
+    that a cancellation deletes.
 
     Args:
         now: The topic's conversion.

@@ -61,7 +61,10 @@ def finding(now: ConversionStatus) -> Finding | None:
     if not is_converting_compacted(now.topic.configs) or all(
         map(now.has_whole_log, now.topic.partitions)
     ):
-        remedy += f", or cancel it with `aquifer topics alter {shell_arguments(name, options='--unset diskless.enable --unset diskless.mode')}`"
+        remedy += (
+            ", or cancel it with `aquifer topics alter "
+            f"{shell_arguments(name, options='--unset diskless.enable --unset diskless.mode')}`"
+        )
     return FindingCode.CONVERSION_STUCK.found(
         name,
         f"the conversion of {name} is stuck{where}: {stuck[0].text}",
@@ -76,7 +79,10 @@ def _of_topic(now: ConversionStatus) -> Iterator[PendingStep]:
     if now.is_recovering:
         yield PendingStep(reason="recovery", text="the database is being rebuilt", for_ms=for_ms)
     if now.awaits_confirmation:
-        text = "its expiration is paused, as after a rebuild; it begins after `aquifer metadata confirm --apply`, and cannot be undone"
+        text = (
+            "its expiration is paused, as after a rebuild; it begins after "
+            "`aquifer metadata confirm --apply`, and cannot be undone"
+        )
         yield PendingStep(reason="confirmation", text=text, for_ms=for_ms, is_stuck=True)
     if problem := broker_problem(now.topic, now.brokers):
         yield PendingStep(reason="brokers", text=problem, for_ms=for_ms, is_stuck=True)
@@ -110,13 +116,25 @@ def _of_partition(now: ConversionStatus, partition: PartitionInfo) -> PendingSte
         elif report.waits_for is Wait.TRANSACTIONS:
             text += ", and a transaction among them is open"
         elif report.waits_for is Wait.COMPACTION:
-            text += ", and the leader must compact them first, which min.compaction.lag.ms, paused expiration or log.cleaner.enable=false holds up"
+            text += (
+                ", and the leader must compact them first, which min.compaction.lag.ms, paused "
+                "expiration or log.cleaner.enable=false holds up"
+            )
         elif report.waits_for is Wait.VERIFICATION:
-            text = f"offsets from {report.tiered_offset} on are being looked up in the bucket, and copied again where it lacks them"
+            text = (
+                f"offsets from {report.tiered_offset} on are being looked up in the bucket, and "
+                "copied again where it lacks them"
+            )
         elif report.waits_for is Wait.LOST:
-            text = f"neither the bucket nor the leader has offset {report.tiered_offset}; see `aquifer scrub {shell_arguments(now.topic.name)}`"
+            text = (
+                f"neither the bucket nor the leader has offset {report.tiered_offset}; see "
+                f"`aquifer scrub {shell_arguments(now.topic.name)}`"
+            )
         elif report.waits_for is Wait.HAND_OVER:
-            text = "its leader cannot store the hand-over in the bucket; check that the storage service can write, and is of this release"
+            text = (
+                "its leader cannot store the hand-over in the bucket; check that the storage "
+                "service can write, and is of this release"
+            )
     else:
         return None
     return PendingStep(

@@ -53,18 +53,25 @@ class ConversionStatus:
 
     @property
     def elapsed_ms(self) -> int:
-        """The time since the phase began. It is absolute, so that a clock that is set back cannot keep a topic sealed."""
+        """The time since the phase began.
+
+        It is absolute, so that a clock that is set back cannot keep a topic sealed.
+        """
         return abs(self.now_ms - self.conversion.since_ms)
 
     @property
     def awaits_confirmation(self) -> bool:
-        """Whether a rebuild may have only inferred this conversion, which must then wait for an operator's confirmation."""
+        """Whether a rebuild may have only inferred this conversion, which must then wait for an
+        operator's confirmation.
+        """
         configs = self.topic.configs
         is_paused = is_true(configs, EXPIRATION_PAUSED)
         return is_paused and is_converting_compacted(configs) and not self.conversion.since_ms
 
     def has_whole_log(self, partition: PartitionInfo) -> bool:
-        """Whether the present leader has said, in any phase, that its disk has the log from its start, and no leader has denied that."""
+        """Whether the present leader has said, in any phase, that its disk has the log from its
+        start, and no leader has denied that.
+        """
         report = self.reports.get(partition.partition)
         return (
             report is not None
@@ -86,7 +93,10 @@ class ConversionStore(Protocol):
     async def report(
         self, broker_id: int, reports: Sequence[Report], logs: Mapping[LogKey, StoredLog]
     ) -> None:
-        """Records the reports of current leaders and phases. `logs` has the sealed partitions that are done. Idempotent."""
+        """Records the reports of current leaders and phases.
+
+        `logs` has the sealed partitions that are done. Idempotent.
+        """
 
     async def situations(self, topic_id: KafkaUuid | None = None) -> Sequence[ConversionStatus]:
         """Returns the status of one topic's conversion or of all, sorted by topic name."""

@@ -1,4 +1,6 @@
-"""Decides which of a source's ACLs and quotas a link may apply, so that nothing changes for the clients of other topics."""
+"""Decides which of a source's ACLs and quotas a link may apply, so that nothing changes for the
+clients of other topics.
+"""
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
@@ -30,9 +32,12 @@ class AccessScope:
         foreign: Iterable[str],
         copies_shared: bool = False,
     ) -> None:
-        """`copying` are the link's. `promoted` have moved from its source, and `foreign` do not come from there.
+        """`copying` are the link's.
 
-        With `copies_shared`, the operator also wants the ACLs and quotas that are not about topics, whichever clients they affect.
+        `promoted` have moved from its source, and `foreign` do not come from there.
+
+        With `copies_shared`, the operator also wants the ACLs and quotas that are not about topics,
+        whichever clients they affect.
         """
         self.missing: set[Acl] = set()
         self._copies_shared = copies_shared
@@ -46,7 +51,8 @@ class AccessScope:
     ) -> tuple[set[Acl], set[Acl]]:
         """Returns the ACLs to add and to remove. `own` are those that the link has added.
 
-        Clients that have moved keep what they have, because their access is often revoked at the source to keep them away from it.
+        Clients that have moved keep what they have, because their access is often revoked at the
+        source to keep them away from it.
         """
         kept: set[Acl] = set()
         for entry in wanted:
@@ -70,7 +76,10 @@ class AccessScope:
         present: Mapping[QuotaKey, float],
         own: Collection[QuotaKey],
     ) -> dict[QuotaKey, float | None]:
-        """Returns the new rates, or None to remove one. `own` are the quotas that the link has set; an operator's stay."""
+        """Returns the new rates, or None to remove one.
+
+        `own` are the quotas that the link has set; an operator's stay.
+        """
         changes: dict[QuotaKey, float | None] = {}
         for key in {*own, *(wanted.keys() - present.keys())}:
             if wanted.get(key) == present.get(key):

@@ -60,10 +60,12 @@ def created(
 
 
 class Rehoming:
-    """Spreads all coordinated partitions over the `able` brokers, with few moves, for a caller that knows most only by their homes.
+    """Spreads all coordinated partitions over the `able` brokers, with few moves, for a caller that
+    knows most only by their homes.
 
     The brokers' shares differ by at most one partition, in each topic and in total. A home that has
-    just `registered` gets a new leader epoch too, because its previous process may still be running.
+    just `registered` gets a new leader epoch too, because its previous process may still be
+    running.
     """
 
     def __init__(
@@ -82,7 +84,10 @@ class Rehoming:
         self._registered = registered
 
     def balance(self, topics: Iterable[list[int]]) -> Iterator[None]:
-        """Evens out the homes in place, and yields after each small step. Each list holds the home of every partition of one topic."""
+        """Evens out the homes in place, and yields after each small step.
+
+        Each list holds the home of every partition of one topic.
+        """
         brokers = dict.fromkeys(self._able or [NO_LEADER])
         total = Counter(dict.fromkeys(brokers, 0))
         shares = []
@@ -156,7 +161,10 @@ def reassigned(partition: PartitionInfo, target: tuple[int, ...]) -> PartitionIn
 def _at(
     partition: PartitionInfo, home: int, offline: tuple[int, ...], *, is_new_process: bool = False
 ) -> PartitionInfo:
-    """Moves a partition to a home. With NO_LEADER the last home stays its replica, since clients expect at least one."""
+    """Moves a partition to a home.
+
+    With NO_LEADER the last home stays its replica, since clients expect at least one.
+    """
     replicas = partition.replicas if home == NO_LEADER else (home,)
     after = PartitionInfo(
         partition=partition.partition,

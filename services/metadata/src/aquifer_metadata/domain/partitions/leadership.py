@@ -22,10 +22,11 @@ A leader that was chosen by comparing logs, and an only replica that may have lo
 `leader_recovering` (KIP-704): it takes no writes until it has reported the offset at which its log
 resumes. The state belongs to the partition, so it outlasts crashes and further elections.
 
-A broker that lacks the log that `directories` names reports its replica as missing, and does not begin it again. Once a
-leader has flushed its own log, the replica is released, and is refilled from there. Until then a power cut can take records
-from the leader that only the missing log has, and a leader with a lease may already be dead. Without a leader, the partition waits for
-the missing log, unless another replica is known to be as complete, or until the operator gives the log up.
+A broker that lacks the log that `directories` names reports its replica as missing, and does not
+begin it again. Once a leader has flushed its own log, the replica is released, and is refilled from
+there. Until then a power cut can take records from the leader that only the missing log has, and a
+leader with a lease may already be dead. Without a leader, the partition waits for the missing log,
+unless another replica is known to be as complete, or until the operator gives the log up.
 
 `live` holds the brokers with a lease. `unclean` is the topic's `unclean.leader.election.enable`.
 A transition with nothing to do returns an equal partition.
@@ -55,7 +56,10 @@ from aquifer_core.upgrade.level import ClusterLevel
 def created(
     number: int, replicas: tuple[int, ...], live: Collection[int], withdrawn: Collection[int] = ()
 ) -> PartitionInfo:
-    """A new, empty partition: its live replicas are in sync, or all if none is alive. A withdrawn one leads only if it must."""
+    """A new, empty partition: its live replicas are in sync, or all if none is alive.
+
+    A withdrawn one leads only if it must.
+    """
     isr = _among(replicas, live)
     return PartitionInfo(
         partition=number,
@@ -128,7 +132,10 @@ def reported(
     unclean: bool,
     known_end: int = 0,
 ) -> PartitionInfo:
-    """Applies a live broker's report on its replica. `known_end` is the offset that the partition is known to have reached."""
+    """Applies a live broker's report on its replica.
+
+    `known_end` is the offset that the partition is known to have reached.
+    """
     if broker_id not in partition.replicas or report.leader_epoch != partition.leader_epoch:
         return partition
     if report.is_missing and broker_id not in partition.directories:
@@ -157,7 +164,10 @@ def reported(
 def given_up(
     partition: PartitionInfo, broker_id: int, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
-    """Stops waiting for a missing replica's log. The next leader skips the offsets that are known to have been given out."""
+    """Stops waiting for a missing replica's log.
+
+    The next leader skips the offsets that are known to have been given out.
+    """
     known_end = partition.missing_replicas.get(broker_id)
     if known_end is None or partition.leader != NO_LEADER:
         return partition
@@ -177,7 +187,9 @@ def reconfigured(
 def tiered_again(
     partition: PartitionInfo, live: Collection[int], *, unclean: bool
 ) -> PartitionInfo:
-    """Skips a leader epoch, so that managers and replicas forget what was copied, even if they never saw that tiering was off."""
+    """Skips a leader epoch, so that managers and replicas forget what was copied, even if they
+    never saw that tiering was off.
+    """
     after = replace(partition, leader_epoch=partition.leader_epoch + 2)
     return _versioned(partition, _with_leader(after, live, unclean=unclean))
 

@@ -70,10 +70,12 @@ def spread(
 
     Args:
         brokers: the live ones; stateless ones get no replica.
-        start: where in the ring of brokers to begin, so that topics do not all begin with the same broker.
-        fixed_followers: gives all partitions of a leader the same followers. A broker then hosts the
-            partitions of few leaders, so its WAL files need few commit requests.
-        drained: brokers that are being retired. They get replicas only if the others are too few, as do those that are held back.
+        start: where in the ring of brokers to begin, so that topics do not all begin with the same
+            broker.
+        fixed_followers: gives all partitions of a leader the same followers. A broker then hosts
+            the partitions of few leaders, so its WAL files need few commit requests.
+        drained: brokers that are being retired. They get replicas only if the others are too few,
+            as do those that are held back.
 
     Raises:
         InvalidRequestError: fewer brokers than replicas (INVALID_REPLICATION_FACTOR).

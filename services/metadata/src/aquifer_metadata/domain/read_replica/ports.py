@@ -48,7 +48,9 @@ class ReadReplicaSource(Protocol):
     async def recent_reports(
         self, topic_ids: Sequence[KafkaUuid], within_ms: int
     ) -> list[RecentReport]:
-        """Returns the reports that arrived within that time from the brokers of Apache Kafka that have one of the topics."""
+        """Returns the reports that arrived within that time from the brokers of Apache Kafka that
+        have one of the topics.
+        """
 
 
 class ReadReplicaStore(Protocol):
@@ -64,7 +66,10 @@ class ReadReplicaStore(Protocol):
         topics: Sequence[SourceTopic],
         floors: Sequence[EpochFloor],
     ) -> int:
-        """Removes, adds and extends topics, raises leader epochs, and returns the cluster version. See `AlterReplicaTopics`."""
+        """Removes, adds and extends topics, raises leader epochs, and returns the cluster version.
+
+        See `AlterReplicaTopics`.
+        """
 
     async def report(self, report: bytes) -> None:
         """Replaces the brokers' report on the source."""

@@ -30,14 +30,18 @@ def served_range(
     is_lineage: bool,
     gaps: Sequence[Gap] = (),
 ) -> SourceRange:
-    """Returns the offsets to serve. They end in the newest tiered epoch that the leader has kept, before any later epoch begins.
+    """Returns the offsets to serve.
+
+    They end in the newest tiered epoch that the leader has kept, before any later epoch begins.
 
     Args:
         tiered: The tiered epochs, newest first.
         start_offset: The log start offset, or the first tiered offset if that is higher.
         leader_epochs: Start offsets of recent epochs, which need not be tiered yet.
-        is_lineage: `leader_epochs` are consecutive in the leader's log, so an epoch missing between them was truncated.
-        gaps: The recorded losses. An epoch whose segments were lost has not expired, so the records before it stay.
+        is_lineage: `leader_epochs` are consecutive in the leader's log, so an epoch missing between
+            them was truncated.
+        gaps: The recorded losses. An epoch whose segments were lost has not expired, so the records
+            before it stay.
     """
     is_after_deleted = False
     for entry in tiered:

@@ -1,10 +1,13 @@
 """Holds an acknowledgement back until the bucket has a cluster manifest with its change.
 
-An export commits its sequence number before it reads the database. So a change is in every manifest whose number is higher than the
-last one that was taken when the change had committed. The request records that number as *wanted*, a storage service takes a *turn*
-and writes a manifest, and the request returns once the *stored* number has reached its own. All waiting requests share one manifest.
+An export commits its sequence number before it reads the database. So a change is in every manifest
+whose number is higher than the last one that was taken when the change had committed. The request
+records that number as *wanted*, a storage service takes a *turn* and writes a manifest, and the
+request returns once the *stored* number has reached its own. All waiting requests share one
+manifest.
 
-A commit is *exposed* if the loss of the database's machine could undo it, and the cluster has a bucket to be rebuilt from.
+A commit is *exposed* if the loss of the database's machine could undo it, and the cluster has a
+bucket to be rebuilt from.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,7 +36,9 @@ _NOT_STORED: Final = (
 
 
 class Ticket(NamedTuple):
-    """The manifest that a request needs, the last one that was stored, and for how long requests have been waiting without getting any."""
+    """The manifest that a request needs, the last one that was stored, and for how long requests
+    have been waiting without getting any.
+    """
 
     sequence: int
     stored_sequence: int
@@ -54,7 +59,9 @@ class ManifestDemand(Protocol):
         """Subscribes to hints."""
 
     async def want(self) -> Ticket | None:
-        """Asks for a manifest with all that is committed; None without a writer, or if no broker node has registered or uses remote storage."""
+        """Asks for a manifest with all that is committed; None without a writer, or if no broker
+        node has registered or uses remote storage.
+        """
 
     async def stored_sequence(self) -> int | None:
         """Returns the stored number; None if the cluster has no writer."""
@@ -63,7 +70,10 @@ class ManifestDemand(Protocol):
         """Returns for how long a manifest has been wanted while none was stored; 0 if none is wanted."""
 
     async def claim(self) -> str | None:
-        """Records that the cluster has a writer. Returns its id if a manifest is wanted, and no other writer has the turn."""
+        """Records that the cluster has a writer.
+
+        Returns its id if a manifest is wanted, and no other writer has the turn.
+        """
 
     async def end_turn(self, cluster_id: str, sequence: int) -> None:
         """Frees the turn, and raises the stored number."""
@@ -81,7 +91,10 @@ class Protection(Protocol):
 
 
 class AwaitedManifests:
-    """Lets requests wait for a manifest, and gives storage services their turns. Concurrent requests share statements."""
+    """Lets requests wait for a manifest, and gives storage services their turns.
+
+    Concurrent requests share statements.
+    """
 
     def __init__(
         self, demand: ManifestDemand, protection: Protection, level: Callable[[], int], clock: Clock
@@ -100,7 +113,10 @@ class AwaitedManifests:
         )
 
     async def is_exposed(self, *, is_exact: bool = True) -> bool:
-        """Returns whether the commits so far are exposed. Without `is_exact`, it goes by the last look at the standbys."""
+        """Returns whether the commits so far are exposed.
+
+        Without `is_exact`, it goes by the last look at the standbys.
+        """
         if not self._is_available:
             return False
         protection = self._protection
@@ -111,7 +127,9 @@ class AwaitedManifests:
         return self._has_writer
 
     async def are_markers_mirrored(self) -> bool:
-        """Returns whether coordinators answer only once the mirror has a round, so that a manifest need not wait for it."""
+        """Returns whether coordinators answer only once the mirror has a round, so that a manifest
+        need not wait for it.
+        """
         return self._is_available and not await self._protection.protects_commits()
 
     async def wait(self, at_most_s: float = MAX_WAIT_S, *, is_patient: bool = True) -> None:
@@ -119,10 +137,12 @@ class AwaitedManifests:
 
         Args:
             at_most_s: The longest wait.
-            is_patient: Without it, the time counts from when manifests stopped arriving, so that an outage fails requests at once.
+            is_patient: Without it, the time counts from when manifests stopped arriving, so that an
+                outage fails requests at once.
 
         Raises:
-            UnavailableError: The bucket may lack it (CHANGE_NOT_IN_BUCKET), or the database is unavailable.
+            UnavailableError: The bucket may lack it (CHANGE_NOT_IN_BUCKET), or the database is
+                unavailable.
         """
         if not self._is_available:
             return
@@ -155,7 +175,9 @@ class AwaitedManifests:
         return await self._demand.overdue_s()
 
     async def next_turn(self) -> str | None:
-        """Waits a while until the caller is to write a manifest, and returns the cluster's id; None if none is wanted."""
+        """Waits a while until the caller is to write a manifest, and returns the cluster's id; None
+        if none is wanted.
+        """
         until_s = self._clock.monotonic_s() + _TURN_WAIT_S
         with self._demand.changes() as changes:
             while (cluster_id := await self._demand.claim()) is None:

@@ -153,7 +153,9 @@ class RecoveryStore(Protocol):
         """Returns a new sequence number and the manifest, which is empty if nothing should be stored."""
 
     async def require_exports(self, stored_sequences: Mapping[str, int]) -> None:
-        """Marks the database as outdated, and raises, if the bucket has a manifest of its cluster that it has not exported."""
+        """Marks the database as outdated, and raises, if the bucket has a manifest of its cluster
+        that it has not exported.
+        """
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
         """Restores the cluster and starts waiting for the brokers' reports."""

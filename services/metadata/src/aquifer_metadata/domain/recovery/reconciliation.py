@@ -1,4 +1,6 @@
-"""Reconciles restored topics with the brokers' disks, the remote segments and the journal, all of which may be newer."""
+"""Reconciles restored topics with the brokers' disks, the remote segments and the journal, all of
+which may be newer.
+"""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
@@ -87,7 +89,10 @@ class TopicEvidence:
 
     @property
     def is_coordinated(self) -> bool:
-        """Whether its records are in the journal, so that the brokers' logs do not count. It may have been converted since the manifest."""
+        """Whether its records are in the journal, so that the brokers' logs do not count.
+
+        It may have been converted since the manifest.
+        """
         return bool(self.journal) or bool(self.restored and is_coordinated(self.restored.configs))
 
     @property
@@ -116,7 +121,9 @@ class TopicEvidence:
 
     @property
     def has_missed_conversion(self) -> bool:
-        """Whether a conversion began after the manifest: the topic has segments, yet its configs describe a classic compacted topic."""
+        """Whether a conversion began after the manifest: the topic has segments, yet its configs
+        describe a classic compacted topic.
+        """
         configs = self.restored.configs if self.restored else {}
         is_compacted = "compact" in configs.get("cleanup.policy", "")
         return (
@@ -127,7 +134,9 @@ class TopicEvidence:
 
     @property
     def has_needless_copies(self) -> bool:
-        """Whether the segments of a missed conversion are redundant: every replica has their start, and one reaches their end."""
+        """Whether the segments of a missed conversion are redundant: every replica has their start,
+        and one reaches their end.
+        """
         return self.has_missed_conversion and all(map(self._is_on_disks, self.remote.values()))
 
     def _is_on_disks(self, remote: RemotePartition) -> bool:
@@ -168,10 +177,11 @@ def select_topics(
         reports: One from each broker.
         remote: Partitions with remote segments.
         excluded: Ids of deleted topics and of other clusters' topics.
-        unproven: Ids whose remote segments may be another cluster's. Only a local log or the journal shows that they are not.
+        unproven: Ids whose remote segments may be another cluster's. Only a local log or the
+            journal shows that they are not.
         journal: Partitions in the rebuilt journal.
-        forgotten_ms: Topics that were deleted until then may be missing from `excluded`. A topic that existed then and is not
-            restored is one of them.
+        forgotten_ms: Topics that were deleted until then may be missing from `excluded`. A topic
+            that existed then and is not restored is one of them.
     """
     by_id = gather_evidence(restored, reports, remote, journal)
     in_use = {candidate.topic_id for candidate in by_id.values() if candidate.local}
@@ -199,7 +209,10 @@ def gather_evidence(
     remote: Iterable[RemotePartition],
     journal: Iterable[JournalLog],
 ) -> dict[KafkaUuid, TopicEvidence]:
-    """Groups the sources of `select_topics` by topic id. The strays that could be adopted are not among the local logs yet."""
+    """Groups the sources of `select_topics` by topic id.
+
+    The strays that could be adopted are not among the local logs yet.
+    """
     by_id = {
         topic.topic_id: TopicEvidence(topic_id=topic.topic_id, name=topic.name, restored=topic)
         for topic in restored
@@ -239,10 +252,12 @@ def _consider_stray(topic: TopicEvidence, broker_id: int, log: LocalLog) -> None
 
 
 def _precedence(topic: TopicEvidence, in_use: Collection[KafkaUuid]) -> tuple[int, int, int, bool]:
-    """Ranks the ids of a name. Deleting a topic removes its local logs at once, its remote segments later.
+    """Ranks the ids of a name. Deleting a topic removes its local logs at once, its remote segments
+    later.
 
-    A broker that was down keeps the log of a deleted topic. An id that is neither restored nor known to be deleted was created
-    after the manifest, unless its deletion is so old that metadata has forgotten it. So it wins unless its logs are clearly older.
+    A broker that was down keeps the log of a deleted topic. An id that is neither restored nor
+    known to be deleted was created after the manifest, unless its deletion is so old that metadata
+    has forgotten it. So it wins unless its logs are clearly older.
 
     Args:
         topic: One of the ids.

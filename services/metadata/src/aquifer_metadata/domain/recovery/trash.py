@@ -1,4 +1,7 @@
-"""Updates a topic in the trash from what a recovery has found. Its replicas may have moved, and it may have been restored and used, since the manifest was written."""
+"""Updates a topic in the trash from what a recovery has found.
+
+Its replicas may have moved, and it may have been restored and used, since the manifest was written.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -21,7 +24,9 @@ class TrashedTopic:
 
 
 def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
-    """Returns a topic with the kind, partitions and replicas that its restore needs to serve every record that was found."""
+    """Returns a topic with the kind, partitions and replicas that its restore needs to serve every
+    record that was found.
+    """
     last = max([len(kept.partitions) - 1, *found.local, *found.remote, *found.journal])
     saved = [*kept.partitions, *[dict[str, Any]()] * (last + 1 - len(kept.partitions))]
     partitions = [_partition(entry, found, number) for number, entry in enumerate(saved)]

@@ -25,7 +25,9 @@ class Process(NamedTuple):
 
 
 class Roster(NamedTuple):
-    """The processes by id, the addresses of the coordinators that own a shard, whether the cluster has broker nodes, and its level."""
+    """The processes by id, the addresses of the coordinators that own a shard, whether the cluster
+    has broker nodes, and its level.
+    """
 
     processes: Mapping[int, Process]
     owners: Collection[str] = ()
@@ -37,7 +39,9 @@ class RosterStore(Protocol):
     """Shares the reports between the replicas of this service."""
 
     async def exchange(self, reports: Mapping[int, Replica]) -> Roster:
-        """Stores reports, unless newer ones are stored or their process has stopped, and returns all. It takes one statement."""
+        """Stores reports, unless newer ones are stored or their process has stopped, and returns
+        all. It takes one statement.
+        """
 
     async def mark(self, process_ids: Sequence[int], state: str) -> None:
         """Marks processes as `SILENT` or `FORGOTTEN` until their next report, if the last is `SILENT_MS` old."""

@@ -1,7 +1,7 @@
 """Names the stage that limits the cluster, from the load that each process reports.
 
-A process's waits grow with its own load and with that of every stage behind it. So a wait counts against the last stage only if the
-process and the stages between them are not busy.
+A process's waits grow with its own load and with that of every stage behind it. So a wait counts
+against the last stage only if the process and the stages between them are not busy.
 """
 
 from collections.abc import Callable, Iterator, Sequence

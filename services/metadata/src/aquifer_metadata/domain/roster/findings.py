@@ -23,7 +23,10 @@ def first_names(names: Sequence[str]) -> str:
 
 
 def down_findings(roster: Roster, replicas: Sequence[Replica]) -> Iterator[Finding]:
-    """Yields a finding for each replica of a service that is silent or does not serve. A broker with a disk is judged by its lease."""
+    """Yields a finding for each replica of a service that is silent or does not serve.
+
+    A broker with a disk is judged by its lease.
+    """
     unneeded = ("broker",) if roster.has_nodes else ("broker", "manager", "coordinator")
     for replica in replicas:
         number = replica.name.removeprefix("broker ")
@@ -37,8 +40,14 @@ def down_findings(roster: Roster, replicas: Sequence[Replica]) -> Iterator[Findi
             needed = "PostgreSQL" if replica.service == "metadata" else "the metadata service"
             finding = (FindingCode.BROKER_DOWN if is_stateless else code).found(
                 replica.name,
-                f"{name} has not reported for {as_duration(replica.reported_ago_ms)}, so it is down or cannot reach {needed}",
-                f"start it or another in its place. If it is gone for good, run `aquifer services forget {shell_arguments(replica.address)}`",
+                (
+                    f"{name} has not reported for {as_duration(replica.reported_ago_ms)}, so it "
+                    f"is down or cannot reach {needed}"
+                ),
+                (
+                    "start it or another in its place. If it is gone for good, run "
+                    f"`aquifer services forget {shell_arguments(replica.address)}`"
+                ),
             )
             yield replace(finding, severity=Severity.WARNING) if is_stateless else finding
         elif replica.state == NOT_SERVING and not is_coordinator:
@@ -51,7 +60,10 @@ def path_findings(
     callers: Sequence[Replica],
     resolved: Mapping[str, Set[str]],
 ) -> Iterator[Finding]:
-    """Yields one finding for each running or unknown replica that callers cannot reach. `resolved` has the addresses of their names."""
+    """Yields one finding for each running or unknown replica that callers cannot reach.
+
+    `resolved` has the addresses of their names.
+    """
     running = Counter(replica.service for replica in replicas if not replica.is_gone)
     # Callers need a moment to notice that a replica is back.
     new = {replica.name for replica, age_ms in roster.processes.values() if age_ms < SILENT_MS}

@@ -1,8 +1,9 @@
 """Raises the cluster level once every process supports a higher one, and says who holds it back.
 
-A process counts while it may come back as it is. That covers one that runs, one that is silent and has no successor, and for a while
-one that was stopped, because an operator may be about to restart it unchanged. Registered brokers, and those of Apache Kafka that have
-reported, count until they are removed, as in Kafka.
+A process counts while it may come back as it is. That covers one that runs, one that is silent and
+has no successor, and for a while one that was stopped, because an operator may be about to restart
+it unchanged. Registered brokers, and those of Apache Kafka that have reported, count until they are
+removed, as in Kafka.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -85,7 +86,8 @@ class LevelKeeper:
             if (lowest := _lowest([*own, *plugins.members()])) > stored_level:
                 self.level = await self._store.raise_level(lowest)
                 logger.info("cluster_level_changed", before=stored_level, level=self.level)
-        # A name may occur twice, for a broker and for replicas on the loopbacks of several hosts. The lowest level wins.
+        # A name may occur twice, for a broker and for replicas on the loopbacks of several hosts.
+        # The lowest level wins.
         members = sorted([*own, *plugins.members()], key=lambda member: -member.level)
         behind = {member.name: member for member in members if member.level < LATEST_LEVEL}
         is_final = self.level >= LATEST_LEVEL
@@ -93,7 +95,9 @@ class LevelKeeper:
 
 
 def level_findings(level: int, behind: Sequence[Member]) -> Iterator[Finding]:
-    """Yields an error for the processes that run below the level, and a warning for the others that keep it from rising."""
+    """Yields an error for the processes that run below the level, and a warning for the others that
+    keep it from rising.
+    """
     if outdated := [member for member in behind if member.level < level and not member.absence]:
         yield FindingCode.PROCESS_OUTDATED.found(
             "cluster level",

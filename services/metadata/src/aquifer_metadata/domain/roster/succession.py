@@ -19,7 +19,11 @@ _ESTABLISHED_MS: Final = 600_000
 
 
 def replicas_of(processes: Iterable[Process]) -> list[Replica]:
-    """Returns the replicas by name. The processes of one host and address are one replica, and each new replica replaces at most one."""
+    """Returns the replicas by name.
+
+    The processes of one host and address are one replica, and each new replica replaces at most
+    one.
+    """
     places = defaultdict(list)
     for process in processes:
         places[process.replica.name, process.replica.host, process.replica.address].append(process)
@@ -29,7 +33,10 @@ def replicas_of(processes: Iterable[Process]) -> list[Replica]:
 
 
 def _replaced(joined: Sequence[Process]) -> set[Replica]:
-    """Returns the replicas that have a successor. From the oldest on, each takes the most alike place, and of those the last vacated."""
+    """Returns the replicas that have a successor.
+
+    From the oldest on, each takes the most alike place, and of those the last vacated.
+    """
     vacant = [process for process in joined if process.replica.is_gone]
     vacant.sort(key=lambda process: process.replica.reported_ago_ms)
     opening = defaultdict(list)
@@ -50,7 +57,10 @@ def _replaced(joined: Sequence[Process]) -> set[Replica]:
 
 
 def _joined(processes: Sequence[Process]) -> Process:
-    """Joins the workers and the successive runs at one address. A run that has not reported since the last start is over."""
+    """Joins the workers and the successive runs at one address.
+
+    A run that has not reported since the last start is over.
+    """
     starts_ms = [process.started_ago_ms for process in processes]
     runs = sorted((run for run, _ in processes), key=lambda run: run.reported_ago_ms)
     current = [run for run in runs if run.reported_ago_ms <= min(starts_ms) and not run.is_gone]
@@ -62,7 +72,9 @@ def _joined(processes: Sequence[Process]) -> Process:
 
 
 def _may_replace(new: Process, old: Process) -> bool:
-    """Whether one replica began after another had ended, or shortly before the end of a much older one, as in a rollout."""
+    """Whether one replica began after another had ended, or shortly before the end of a much older
+    one, as in a rollout.
+    """
     older_ms = old.started_ago_ms - new.started_ago_ms
     overlap_ms = _OVERLAP_MS if older_ms > _ESTABLISHED_MS else 0
     return older_ms > 0 and new.started_ago_ms <= old.replica.reported_ago_ms + overlap_ms

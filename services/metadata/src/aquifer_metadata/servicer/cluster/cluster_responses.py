@@ -14,7 +14,9 @@ _ENTRY_BYTES: Final = 12
 """The tags and lengths of a map entry, at most."""
 _TOPIC_NAME_BYTES: Final = 249
 _ERROR_BYTES: Final = (300, 80, 30)
-"""The lengths to which error texts are cut, in turn. The last fits any request within the limits on topics and partitions."""
+"""The lengths to which error texts are cut, in turn. The last fits any request within the limits on
+topics and partitions.
+"""
 
 
 def fit_configs[Configs: (pb.AlterConfigsResponse, pb.DescribeConfigsResponse)](

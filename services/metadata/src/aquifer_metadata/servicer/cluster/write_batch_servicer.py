@@ -57,7 +57,8 @@ class WriteBatchServicer(WriteBatchServiceServicer):
             await asyncio.gather(*writes, return_exceptions=True)
             raise
         outcomes = await asyncio.gather(*writes, return_exceptions=True)
-        # The caller retries an outage with another replica, as it would a single RPC. No replica gets a manifest sooner.
+        # The caller retries an outage with another replica, as it would a single RPC. No replica
+        # gets a manifest sooner.
         for outcome in outcomes:
             if (
                 isinstance(outcome, UnavailableError)

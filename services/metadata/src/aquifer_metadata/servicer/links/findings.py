@@ -75,7 +75,10 @@ def _of_reading(status: pb.ListLinksResponse) -> Iterator[Finding]:
         yield FindingCode.LINK_EMPTY.found(
             name,
             f"the pattern {shortened(status.link.groups, 100)!r} of link {name} matches no group of the source",
-            f"run `aquifer link alter {shell_arguments(name, options='--groups PATTERN')}`; separate names with |, as in 'billing|audit'",
+            (
+                f"run `aquifer link alter {shell_arguments(name, options='--groups PATTERN')}`; "
+                "separate names with |, as in 'billing|audit'"
+            ),
         )
     if fenced := sorted(set(status.fenced) - set(status.requested)):
         unfence = unfence_command(name, needs_login=bool(status.link.key_id))
@@ -107,8 +110,15 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
             which = f": {topic.left_behind}" if topic.left_behind else ""
             yield FindingCode.SOURCE_WRITTEN.found(
                 name,
-                f"the source of link {link.name} has {topic.lag:,} offsets of {name} that were not copied before its promotion{which}",
-                f"move their producer here and copy those records yourself; `aquifer link delete {shell_arguments(link.name, options='--force')}` ends this finding",
+                (
+                    f"the source of link {link.name} has {topic.lag:,} offsets of {name} that "
+                    f"were not copied before its promotion{which}"
+                ),
+                (
+                    "move their producer here and copy those records yourself; "
+                    f"`aquifer link delete {shell_arguments(link.name, options='--force')}` ends "
+                    "this finding"
+                ),
             )
         if topic.topic_id in promoted and topic.problem:
             cause = f"link {link.name} cannot watch {name} for later records: {topic.problem}"
@@ -121,18 +131,27 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
                 name, f"link {link.name} cannot copy {name}: {topic.problem}", ""
             )
         elif topic.lag and topic.complete_ms and behind_ms > _BEHIND_MS + delay_ms:
-            cause = f"{name} lacks {topic.lag:,} offsets of its source, and has been behind for {as_duration(behind_ms)}"
+            cause = (
+                f"{name} lacks {topic.lag:,} offsets of its source, and has been behind for "
+                f"{as_duration(behind_ms)}"
+            )
             yield FindingCode.LINK_BEHIND.found(name, cause, see)
         if topic.restarts and topic.lag:
             yield FindingCode.LINK_RESTARTED.found(
                 name,
-                f"link {link.name} had missed a tombstone of {name}, and is copying it again; this is attempt {topic.restarts + 1}",
+                (
+                    f"link {link.name} had missed a tombstone of {name}, and is copying it again; "
+                    f"this is attempt {topic.restarts + 1}"
+                ),
                 "raise the link's --rate, or the topic's delete.retention.ms at the source",
             )
         if topic.expired_offsets and now_ms - topic.expired_ms < _EXPIRED_MS:
             yield FindingCode.LINK_TOO_LATE.found(
                 name,
-                f"{topic.expired_offsets:,} offsets of {name} expired at the source before link {link.name} had copied them",
+                (
+                    f"{topic.expired_offsets:,} offsets of {name} expired at the source before "
+                    f"link {link.name} had copied them"
+                ),
                 "raise the link's --rate, lower its --delay, or raise the source's retention",
             )
 

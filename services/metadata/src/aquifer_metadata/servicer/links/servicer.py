@@ -32,13 +32,19 @@ _MAX_DELAY_MS: Final = 24 * 3_600_000
 
 
 class LinkStore(Protocol):
-    """The operations behind `LinkService`, whose contract documents them. Links have no other values than their messages."""
+    """The operations behind `LinkService`, whose contract documents them.
+
+    Links have no other values than their messages.
+    """
 
     async def create(self, new: pb.Link, sealed: bytes) -> None:
         """Stores a new link with its sealed properties."""
 
     async def replace(self, new: pb.Link, sealed: bytes | None, expected: pb.Link | None) -> None:
-        """Replaces a link's definition, unless it has become another than `expected`. If `sealed` is None, its properties stay."""
+        """Replaces a link's definition, unless it has become another than `expected`.
+
+        If `sealed` is None, its properties stay.
+        """
 
     async def statuses(self, name: str) -> list[tuple[pb.ListLinksResponse, int]]:
         """Describes one link or all, without findings, each with the time of its last report."""
@@ -74,7 +80,9 @@ class LinkStore(Protocol):
         """Stores a report, and reads what the link's manager has to do."""
 
     async def release_open_copies(self) -> None:
-        """Lets brokers serve the copies that a link has made without a login and without finding an ACL. Stored by 0.7.0: such copies without a mark."""
+        """Lets brokers serve the copies that a link has made without a login and without finding an
+        ACL. Stored by 0.7.0: such copies without a mark.
+        """
 
     async def follow(
         self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic], is_protected: Mapping[str, bool]

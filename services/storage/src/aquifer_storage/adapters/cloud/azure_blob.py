@@ -101,7 +101,10 @@ class AzureClient(CloudClient):
         self._library.delete_blob(key)
 
     def remove_many(self, keys: Sequence[str]) -> list[str]:
-        """Deletes with one batch. It reads the raw response, because the library pairs the parts with requests by position."""
+        """Deletes with one batch.
+
+        It reads the raw response, because the library pairs the parts with requests by position.
+        """
         calls: list[Any] = []
         self._library.delete_blobs(
             *keys, raise_on_any_failure=False, raw_response_hook=calls.append

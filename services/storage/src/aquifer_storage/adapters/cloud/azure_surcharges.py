@@ -15,7 +15,10 @@ _GEO_REDUNDANT: Final = ("GRS", "GZRS")
 def azure_surcharges(
     account: BlobServiceClient, container: ContainerClient, kept_key: str, deleted_key: str
 ) -> Surcharges:
-    """Finds the costly settings. A role for blobs may not read all of them, so the two test blobs are examined as well."""
+    """Finds the costly settings.
+
+    A role for blobs may not read all of them, so the two test blobs are examined as well.
+    """
     found = {
         **_of_account(container),
         **_of_container(container),
@@ -28,7 +31,10 @@ def azure_surcharges(
 
 
 def _earlier_versions(container: ContainerClient, key: str) -> dict[Surcharge, str | None]:
-    """Looks among the first blobs, which include those that Aquifer replaces all the time. One with a version id outlives its deletion."""
+    """Looks among the first blobs, which include those that Aquifer replaces all the time.
+
+    One with a version id outlives its deletion.
+    """
     try:
         listed = container.list_blobs(key.rpartition(FOLDER)[0], include=["versions"])
         has_versions = any(blob.version_id for blob in next(listed.by_page()))

@@ -20,7 +20,9 @@ _OF_OTHER_OBJECTS: Final = frozenset(
 def gcs_surcharges(
     bucket: Bucket, kept_key: str, deleted_key: str, once: Mapping[str, Any]
 ) -> Surcharges:
-    """Finds the costly settings. A role for objects may not read the bucket's, so the two test objects are examined as well.
+    """Finds the costly settings.
+
+    A role for objects may not read the bucket's, so the two test objects are examined as well.
 
     Args:
         once: the library's options for a single attempt.
@@ -44,7 +46,10 @@ def gcs_surcharges(
 
 
 def gcs_lifecycle_rules(bucket: Bucket, once: Mapping[str, Any]) -> list[LifecycleRule] | None:
-    """Finds the rules that delete current objects; None if the role may not read them. Every storage class is readable at once."""
+    """Finds the rules that delete current objects; None if the role may not read them.
+
+    Every storage class is readable at once.
+    """
     settings = Bucket(bucket.client, bucket.name)
     try:
         settings.reload(**once)

@@ -44,7 +44,10 @@ class _TokenPools(HTTPAdapter):
 
 
 def token_session(*, retries: int = 0) -> Session:
-    """Creates a session for an identity service. Unlike the store's, it honours proxy variables and REQUESTS_CA_BUNDLE."""
+    """Creates a session for an identity service.
+
+    Unlike the store's, it honours proxy variables and REQUESTS_CA_BUNDLE.
+    """
     session = Session()
     session.mount("https://", _TokenPools(retries))
     return session

@@ -45,7 +45,10 @@ def cloud_client(options: GcsOptions | AzureOptions) -> CloudClient:
 
 
 class CloudObjectStore(HttpObjectStore[CloudClient]):
-    """Implements `domain.ports.ObjectStore`, `BulkStore` and `TestedStore`. The store verifies the checksum of every write."""
+    """Implements `domain.ports.ObjectStore`, `BulkStore` and `TestedStore`.
+
+    The store verifies the checksum of every write.
+    """
 
     def __init__(self, options: GcsOptions | AzureOptions, *, clock: Clock | None = None) -> None:
         client = cloud_client(options)

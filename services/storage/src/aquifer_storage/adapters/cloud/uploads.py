@@ -1,7 +1,8 @@
 """Multipart uploads on stores that have no such resource.
 
-An upload is a folder `_aquifer/parts/<SHA-256 of the key>/<id>/`. It is open while its marker exists, so any process can find it and
-abort it. Google's parts are objects in that folder. Azure's are uncommitted blocks, which the service itself drops after a week.
+An upload is a folder `_aquifer/parts/<SHA-256 of the key>/<id>/`. It is open while its marker
+exists, so any process can find it and abort it. Google's parts are objects in that folder. Azure's
+are uncommitted blocks, which the service itself drops after a week.
 """
 
 import hashlib

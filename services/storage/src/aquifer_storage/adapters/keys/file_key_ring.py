@@ -158,7 +158,8 @@ class FileKeyRing:
             states.seen = _UNREAD
             if quotable(given) != given:
                 raise InvalidConfigurationError(
-                    f"key ring {quotable(str(self._path))}: a file cannot be read, and its name looks like a key; give the name of a file that holds the key"
+                    f"key ring {quotable(str(self._path))}: a file cannot be read, and its name "
+                    "looks like a key; give the name of a file that holds the key"
                 ) from None
             raise InvalidConfigurationError(
                 f"{path} of key ring {self._path} cannot be read: {error.strerror}"

@@ -22,7 +22,10 @@ KEY_ID: Final = "(login key)"
 
 
 class LoginKey:
-    """Implements `KeyWrapper` with one key file, which it reads on each use. A key ring, if there is one, wraps instead."""
+    """Implements `KeyWrapper` with one key file, which it reads on each use.
+
+    A key ring, if there is one, wraps instead.
+    """
 
     def __init__(self, path: Path, ring: KeyWrapper | None) -> None:
         self._path = path

@@ -45,13 +45,14 @@ metrics.get_meter("aquifer_storage").create_observable_gauge(
 class AdaptiveLimit:
     """Limits the concurrent requests of one kind of operation.
 
-    A rejection (503, 429, no response) halves the limit, once for all requests that were in progress
-    together; successes raise it by one per full set of requests. Below one, a single request goes at a time, and after a
-    rejection the next one waits `0.1 s / limit`: a store that refuses everything is asked less than once a
-    second, and is found again when it recovers.
+    A rejection (503, 429, no response) halves the limit, once for all requests that were in
+    progress together; successes raise it by one per full set of requests. Below one, a single
+    request goes at a time, and after a rejection the next one waits `0.1 s / limit`: a store that
+    refuses everything is asked less than once a second, and is found again when it recovers.
 
-    A store also rejects changes of a single object, for example more than one a second. So a request that
-    names its key lowers the limit only if another key was rejected too, with no success in between.
+    A store also rejects changes of a single object, for example more than one a second. So a
+    request that names its key lowers the limit only if another key was rejected too, with no
+    success in between.
 
     Waiters fail only if no request has succeeded for `stall_timeout_s`.
     """

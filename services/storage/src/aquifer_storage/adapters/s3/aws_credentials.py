@@ -1,7 +1,7 @@
 """Credentials from AWS variables, web identity, a container agent or the instance metadata service.
 
-The source and its endpoint are always configured. minio's `IamAwsProvider.retrieve` is avoided because it guesses the source from
-the environment and falls back to the instance's role.
+The source and its endpoint are always configured. minio's `IamAwsProvider.retrieve` is avoided
+because it guesses the source from the environment and falls back to the instance's role.
 """
 
 import os
@@ -110,7 +110,10 @@ class RefreshingCredentials(providers.Provider):
                 self._lock.release()
         if self.current is None or self._lifetime_s(self.current) <= 0:
             raise RemoteStorageUnavailableError(
-                f"cannot obtain {self._source} credentials: {self._problem}; check the credentials endpoint and the role",
+                (
+                    f"cannot obtain {self._source} credentials: {self._problem}; check the "
+                    "credentials endpoint and the role"
+                ),
                 retry_after_ms=RETRY_AFTER_MS,
             )
         return self.current

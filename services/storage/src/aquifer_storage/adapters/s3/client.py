@@ -149,7 +149,9 @@ class S3Client(CheckedWrites):
         return self._credentials.retrieve()
 
     def stored_key(self, key: str) -> str:
-        """Return the name in the bucket: split only in stores that reject long components, so existing objects keep their names."""
+        """Return the name in the bucket: split only in stores that reject long components, so
+        existing objects keep their names.
+        """
         split = split_key(key)
         if split == key:
             return key
@@ -161,7 +163,9 @@ class S3Client(CheckedWrites):
         return split if self._splits_keys else key
 
     def _must_split(self) -> bool:
-        """Probe the store. A marker records the result, so that a copy of the bucket in another store stays readable."""
+        """Probe the store. A marker records the result, so that a copy of the bucket in another
+        store stays readable.
+        """
         if self._exists(self._split_marker):
             self._must_mark = False
             return True

@@ -20,7 +20,10 @@ FAILED_ADDRESSES: Final = FailedAddresses(remember_s=60.0)
 
 
 def connection_attempts(records: Iterable[Any], timeout_s: float) -> list[tuple[Any, float]]:
-    """Returns the addresses from `getaddrinfo` in the order to try them, each with its timeout. Only the last has the full one."""
+    """Returns the addresses from `getaddrinfo` in the order to try them, each with its timeout.
+
+    Only the last has the full one.
+    """
     *others, last = FAILED_ADDRESSES.ordered(address[:2] for *_, address in records)
     return [*((address, min(timeout_s, _NEXT_ADDRESS_S)) for address in others), (last, timeout_s)]
 

@@ -1,11 +1,13 @@
-"""Makes small requests on the event loop, at a fraction of the CPU time that minio, urllib3 and a thread take for each.
+"""Makes small requests on the event loop, at a fraction of the CPU time that minio, urllib3 and a
+thread take for each.
 
-It understands only a plain 200, and 412. After anything else the caller repeats the request in the usual way, which has the error handling.
-So do all callers for a while, so that the usual limits protect an overloaded store.
+It understands only a plain 200, and 412. After anything else the caller repeats the request in the
+usual way, which has the error handling. So do all callers for a while, so that the usual limits
+protect an overloaded store.
 
-aiohttp would take up to twice the CPU time. These are microseconds of `time.process_time` per request, with minio's
-signer in each case. Each is the median of five rounds of 1,000 requests, eight at a time, to the embedded S3 server
-without TLS (uvloop, AMD EPYC, Python 3.11):
+aiohttp would take up to twice the CPU time. These are microseconds of `time.process_time` per
+request, with minio's signer in each case. Each is the median of five rounds of 1,000 requests,
+eight at a time, to the embedded S3 server without TLS (uvloop, AMD EPYC, Python 3.11):
 
     Client                    GET of 2 KiB   PUT of 16 KiB
     this module                        164             280

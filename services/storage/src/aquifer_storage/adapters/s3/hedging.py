@@ -55,7 +55,10 @@ class Hedger:
         discard: Callable[[T], None] = lambda _: None,
         may_hedge: Callable[[], bool] = lambda: True,
     ) -> T:
-        """Run an idempotent request once or twice; `discard` releases an unused result. A late request asks `may_hedge` until that agrees."""
+        """Run an idempotent request once or twice; `discard` releases an unused result.
+
+        A late request asks `may_hedge` until that agrees.
+        """
         self._tokens = min(self._tokens + self._ratio, _MAX_TOKENS)
         timer = ResponseTimer()
         if self._tokens < 1:

@@ -26,7 +26,8 @@ _CHANGES_OF_ONE_OBJECT: Final = ("put_object", "delete_object")
 class Retries:
     """Retries one request with backoff and full jitter, until its timeout.
 
-    The time counts from the first failure: a request that was long in progress before its connection broke gets another attempt.
+    The time counts from the first failure: a request that was long in progress before its
+    connection broke gets another attempt.
     """
 
     def __init__(self, timeout_s: float, clock: Clock) -> None:
@@ -64,7 +65,9 @@ class Retries:
 
 
 class RequestLimits:
-    """The limits of a store, one for each kind of operation: get, put, delete, list, and the requests of store checks."""
+    """The limits of a store, one for each kind of operation: get, put, delete, list, and the
+    requests of store checks.
+    """
 
     def __init__(
         self, store: str, *, max_requests: int, stall_timeout_s: float, clock: Clock

@@ -41,7 +41,9 @@ _DIRECT_BYTES: Final = 256 << 10
 
 
 class S3ObjectStore(HttpObjectStore[S3Client]):
-    """Objects in one bucket; implements `domain.ports.ObjectStore`, `BulkStore`, `PromptStore`, `PagedStore` and `TestedStore`."""
+    """Objects in one bucket; implements `domain.ports.ObjectStore`, `BulkStore`, `PromptStore`,
+    `PagedStore` and `TestedStore`.
+    """
 
     backend: Final = "s3"
     bulk_keys = 100

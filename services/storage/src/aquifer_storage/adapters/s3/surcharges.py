@@ -79,7 +79,10 @@ def _lifecycle_rule(rule: ElementTree.Element) -> LifecycleRule | None:
 
 
 def _earlier_versions(bucket: BucketRequests, prefix: str) -> str | None:
-    """Describes what suspended versioning still keeps; None if that is unknown. Deleting an object from before only hides its version."""
+    """Describes what suspended versioning still keeps; None if that is unknown.
+
+    Deleting an object from before only hides its version.
+    """
     if (status := _configuration(bucket, "versioning")) is None:
         return None
     if not status.findtext("{*}Status"):
@@ -108,7 +111,10 @@ def _invisible(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
 def _configuration(
     bucket: BucketRequests, name: str, *, absent: Container[int] = (404, 501), **query: str
 ) -> ElementTree.Element | None:
-    """Reads one of the bucket's configuration documents. It is empty if the status is among `absent`, and None if it cannot be read."""
+    """Reads one of the bucket's configuration documents.
+
+    It is empty if the status is among `absent`, and None if it cannot be read.
+    """
     try:
         return ElementTree.fromstring(bucket.send("GET", None, query={name: "", **query}).data)
     except S3Error as error:

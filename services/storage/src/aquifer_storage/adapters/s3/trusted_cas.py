@@ -40,7 +40,9 @@ class TrustedCas:
 
 
 def https_context(ca_path: str | None = None, *, ca_pem: str | None = None) -> ssl.SSLContext:
-    """Creates a client's context that, like urllib3's own, finds host names only among a certificate's alternative names."""
+    """Creates a client's context that, like urllib3's own, finds host names only among a
+    certificate's alternative names.
+    """
     context = new_context(ca_path=ca_path, ca_pem=ca_pem)
     context.hostname_checks_common_name = False
     return context

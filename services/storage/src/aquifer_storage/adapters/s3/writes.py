@@ -76,7 +76,9 @@ class CheckedWrites(BucketRequests):
         return self._write_once(key, data, {**_CREATION}, sha256)
 
     def direct_creation(self, data: bytes) -> tuple[DictType, dict[str, str]] | None:
-        """Return the headers that `create` would send, and those of a response that confirms it; None until the store has confirmed a CRC-32C."""
+        """Return the headers that `create` would send, and those of a response that confirms it;
+        None until the store has confirmed a CRC-32C.
+        """
         if not (self._knows_crc32c and self._proved_crc32c):
             return None
         confirming = {CRC32C_HEADER: _crc32c(data)}
@@ -218,7 +220,10 @@ class CheckedWrites(BucketRequests):
         response = self.send(method, key, data, {**headers, **sse}, query, sha256=sha256)
         if sse and SSE_HEADER not in response.headers:
             raise RefusedByStoreError(
-                f"the store did not confirm server-side encryption of {key}; enable it there, or turn the sse setting off",
+                (
+                    f"the store did not confirm server-side encryption of {key}; enable it there, "
+                    "or turn the sse setting off"
+                ),
                 retry_after_ms=RETRY_AFTER_MS,
             )
         return response

@@ -43,7 +43,10 @@ class Attempt:
         self._saving = asyncio.Lock()
 
     async def run(self, work: Callable[[Attempt], Awaitable[None]]) -> None:
-        """Does the work while the lease lasts. A refusal ends the request, and any other error leaves it to a later attempt."""
+        """Does the work while the lease lasts.
+
+        A refusal ends the request, and any other error leaves it to a later attempt.
+        """
         await self.save()
         is_over = asyncio.Event()
 
@@ -123,7 +126,10 @@ class Attempt:
             return answer.segments.get(self.request.topic_id, 0)
 
         left = await while_it_changes(count)
-        late = f"a manager or Apache Kafka has yet to move deleted segments of {topic} to the trash ({left:,} left); see `aquifer status`"
+        late = (
+            f"a manager or Apache Kafka has yet to move deleted segments of {topic} to the trash "
+            f"({left:,} left); see `aquifer status`"
+        )
         return [late] if left else []
 
 

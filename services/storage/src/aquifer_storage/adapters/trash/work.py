@@ -43,7 +43,9 @@ _UNDECIDED: Final = "only read_uncommitted consumers get them, because no segmen
 
 @dataclass(frozen=True, slots=True)
 class TrashWork:
-    """Carries out requests. `save_kept_starts` returns once the bucket has the kept starts, so that no rebuild undoes a request."""
+    """Carries out requests. `save_kept_starts` returns once the bucket has the kept starts, so that
+    no rebuild undoes a request.
+    """
 
     storage: RemoteStorage
     entries: TrashEntries
@@ -153,7 +155,8 @@ class _Restoring:
         tried: set[str] = set()
         deleted = range(start.kept_start_offset, start.log_start_offset)
         for _ in range(_COPY_ROUNDS if deleted else 0):
-            # The newest first, because expiration moves whole ones to the trash from the other end, and that needs no copy.
+            # The newest first, because expiration moves whole ones to the trash from the other end,
+            # and that needs no copy.
             segments = [
                 each
                 for each in reversed(await self._segments(convert.tip_from_pb(start.partition)))
@@ -171,14 +174,19 @@ class _Restoring:
             await self._collect(copy_parts(self._work.storage, wanted, parts))
 
     def _has_final_part(self, number: int, first: int, last: int) -> bool:
-        """Whether the deletion of some of these offsets is final. If that of all is, their segment was kept on other terms."""
+        """Whether the deletion of some of these offsets is final.
+
+        If that of all is, their segment was kept on other terms.
+        """
         whole = [range(first, last + 1)]
         return without(whole, _final(self._starts.get(number))) not in ([], whole)
 
     async def _corrected(
         self, wanted: Restoration, number: int, stored: Sequence[segment_pb2.StoredSegment]
     ) -> list[segment_pb2.StoredSegment]:
-        """Replaces segments with copies that lack the finally deleted records, know the outcomes of the log's last transactions, and have the batches that only an overlapping segment had."""
+        """Replaces segments with copies that lack the finally deleted records, know the outcomes of
+        the log's last transactions, and have the batches that only an overlapping segment had.
+        """
         storage, kept, replaced = self._work.storage, [], []
         source = TopicIdPartition(wanted.topic_id, wanted.topic, number)
         segments = [convert.segment_metadata_from_pb(each.metadata) for each in stored]
@@ -209,7 +217,10 @@ class _Restoring:
         return kept
 
     async def _erase_replaced(self, wanted: Restoration) -> None:
-        """Erases what `_corrected` has deleted. Of an earlier attempt's, it recognises what has finally deleted records."""
+        """Erases what `_corrected` has deleted.
+
+        Of an earlier attempt's, it recognises what has finally deleted records.
+        """
         entries = self._work.entries
 
         def is_replaced(entry: TrashEntry) -> bool:
@@ -245,7 +256,9 @@ class _Restoring:
     async def _record(
         self, where: TopicIdPartition, stored: Sequence[segment_pb2.StoredSegment]
     ) -> list[range]:
-        """Records the segments that make a partition's log, deletes the others, and returns the offsets of the former."""
+        """Records the segments that make a partition's log, deletes the others, and returns the
+        offsets of the former.
+        """
         # No broker works on the new topic, so a copy that an earlier attempt has started is finished.
         plans = plan_partition(stored, await self._segments(where), 0, offline=True)
         new = [plan for plan in plans if plan.action in (Action.ADD, Action.FINISH)]
@@ -280,7 +293,10 @@ class _Restoring:
         return True
 
     async def _describe(self, where: TopicIdPartition, segments: Sequence[range]) -> list[range]:
-        """Adds a partition to the result, and returns its offsets. It starts at the source's kept start if that is in its first segment."""
+        """Adds a partition to the result, and returns its offsets.
+
+        It starts at the source's kept start if that is in its first segment.
+        """
         number, held = where.partition, merged(segments)
         if not held:
             return []
@@ -299,7 +315,10 @@ class _Restoring:
         return held
 
     def _hand_over(self, number: int, held: Sequence[range], untiered: Container[int]) -> list[str]:
-        """Ends the source's grace period up to the first offset that has not returned. Returns a clause for each range of those."""
+        """Ends the source's grace period up to the first offset that has not returned.
+
+        Returns a clause for each range of those.
+        """
         owed = [range(held[0].start, held[-1].stop)] if held else []
         final = _final(start := self._starts.get(number))
         if start:

@@ -52,7 +52,9 @@ class LimitedObjectStore:
     async def read(
         self, key: str, position: int, lengths_bytes: Sequence[int]
     ) -> AsyncGenerator[bytes]:
-        """Read adjacent ranges under one permit; releasing it in between could deadlock with requests that wait for the connection."""
+        """Read adjacent ranges under one permit; releasing it in between could deadlock with
+        requests that wait for the connection.
+        """
         async with (
             self._gate.request(),
             aclosing(self._objects.read(key, position, lengths_bytes)) as pieces,

@@ -22,11 +22,15 @@ logger = structlog.get_logger(__name__)
 
 _PATIENCE_S: Final = 5.0
 _BULK_PATIENCE: Final = 3
-"""A bulk request may take this many times as long, since falling back to single requests would add to a slow store's load."""
+"""A bulk request may take this many times as long, since falling back to single requests would add
+to a slow store's load.
+"""
 
 
 class BulkDeleter:
-    """Deletes with the store's bulk request where it has one, and deletes what remains with concurrent single requests."""
+    """Deletes with the store's bulk request where it has one, and deletes what remains with
+    concurrent single requests.
+    """
 
     def __init__(
         self,
@@ -36,7 +40,10 @@ class BulkDeleter:
         max_requests: int,
         patience_s: float = _PATIENCE_S,
     ) -> None:
-        """`max_requests` is shared by all callers. A request and its retries may hold up the other results for `patience_s`."""
+        """`max_requests` is shared by all callers.
+
+        A request and its retries may hold up the other results for `patience_s`.
+        """
         self._objects = objects
         self._bulk = objects if isinstance(objects, BulkStore) else None
         self.bulk_keys = self._bulk.bulk_keys if self._bulk else 1
@@ -69,7 +76,9 @@ class BulkDeleter:
         await self._requests.cancel()
 
     async def delete_in_bulk(self, keys: Sequence[str]) -> Collection[str]:
-        """Makes one attempt for up to `bulk_keys` objects, and returns those that are gone; none if the store has no bulk request."""
+        """Makes one attempt for up to `bulk_keys` objects, and returns those that are gone; none if
+        the store has no bulk request.
+        """
         if (bulk := self._bulk) is None:
             return ()
         try:

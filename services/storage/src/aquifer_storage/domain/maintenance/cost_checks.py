@@ -1,4 +1,6 @@
-"""Checks for bucket settings that multiply the cost of WAL files, which live for minutes, and for the time that one takes."""
+"""Checks for bucket settings that multiply the cost of WAL files, which live for minutes, and for
+the time that one takes.
+"""
 
 from contextlib import suppress
 from functools import partial

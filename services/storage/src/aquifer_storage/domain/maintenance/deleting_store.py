@@ -13,16 +13,20 @@ from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.ports import ObjectStore
 
 _BUSY_CALLERS: Final = 16
-"""More than the threads of one broker's retention, which delete one segment after the other and would be slowed by a wait."""
+"""More than the threads of one broker's retention, which delete one segment after the other and
+would be slowed by a wait.
+"""
 _BUSY_FOR_S: Final = 1.0
 _GATHER_S: Final = 0.025
 
 
 class DeletingStore(LimitedObjectStore):
-    """Limits the requests of all deletions together, so that copies and reads always find a connection.
+    """Limits the requests of all deletions together, so that copies and reads always find a
+    connection.
 
-    Deletions that wait for their turn share the store's bulk requests. Each caller's objects still go one after the other, so an
-    interruption leaves a segment in a state that a single deletion could have left.
+    Deletions that wait for their turn share the store's bulk requests. Each caller's objects still
+    go one after the other, so an interruption leaves a segment in a state that a single deletion
+    could have left.
     """
 
     def __init__(
@@ -49,14 +53,19 @@ class DeletingStore(LimitedObjectStore):
         self._busy_until_s = -math.inf
 
     def gather_s(self) -> float:
-        """Returns how long a step of a deletion should wait for others to share its request; 0 unless many deletions are running.
+        """Returns how long a step of a deletion should wait for others to share its request; 0
+        unless many deletions are running.
 
-        Without the wait most requests would be for one or two segments, and their CPU time would limit the rate.
+        Without the wait most requests would be for one or two segments, and their CPU time would
+        limit the rate.
         """
         return _GATHER_S if self._clock.monotonic_s() < self._busy_until_s else 0
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Deletes objects in order. One that a bulk request has left gets a request of its own, and fails only its caller."""
+        """Deletes objects in order.
+
+        One that a bulk request has left gets a request of its own, and fails only its caller.
+        """
         self._callers += 1
         if self._callers >= _BUSY_CALLERS:
             self._busy_until_s = self._clock.monotonic_s() + _BUSY_FOR_S

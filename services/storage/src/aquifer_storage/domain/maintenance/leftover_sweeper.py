@@ -1,11 +1,14 @@
-"""Deletes the objects of failed copies: those left by a crash, and those the store wrote after their deletion.
+"""Deletes the objects of failed copies: those left by a crash, and those the store wrote after
+their deletion.
 
-An object is ours if it has our stamp, or our mark beside it; its key proves nothing. It is unwanted if it has no manifest, is not in the
-trash, and is older than any copy may take. Unproven objects are logged and left alone. A compacted partition cannot wait that long, so there
-metadata takes the place of age: a copy is recorded before its first upload.
+An object is ours if it has our stamp, or our mark beside it; its key proves nothing. It is unwanted
+if it has no manifest, is not in the trash, and is older than any copy may take. Unproven objects
+are logged and left alone. A compacted partition cannot wait that long, so there metadata takes the
+place of age: a copy is recorded before its first upload.
 
-Deletion takes two sweeps, so it needs neither a lock nor a current listing. The first creates a mark under the manifest's key, which fails if
-a manifest exists and makes any late copy fail, then deletes the other objects. The second deletes the mark once that is old too.
+Deletion takes two sweeps, so it needs neither a lock nor a current listing. The first creates a
+mark under the manifest's key, which fails if a manifest exists and makes any late copy fail, then
+deletes the other objects. The second deletes the mark once that is old too.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -74,7 +77,10 @@ class LeftoverSweeper:
         older_than_s: float,
         metadata: MetadataView | None = None,
     ) -> None:
-        """`older_than_s` must be at least twice the copy timeout. `metadata` protects live segments whose manifest was lost."""
+        """`older_than_s` must be at least twice the copy timeout.
+
+        `metadata` protects live segments whose manifest was lost.
+        """
         self._metadata = metadata
         self._objects = objects
         self._store_clock = store_clock
@@ -122,9 +128,11 @@ class LeftoverSweeper:
     async def sweep_partition(
         self, partition: TopicIdPartition, repair_pins: Callable[[], Awaitable[None]]
     ) -> None:
-        """Deletes a partition's leftover data of any age, if no copy of it is running and other segments have its offsets.
+        """Deletes a partition's leftover data of any age, if no copy of it is running and other
+        segments have its offsets.
 
-        The markers stay for `sweep`, because they fail late writes. A failed deletion is raised after the others were tried.
+        The markers stay for `sweep`, because they fail late writes. A failed deletion is raised
+        after the others were tried.
         """
         if self._metadata is None:
             return
@@ -193,7 +201,10 @@ class LeftoverSweeper:
         return len(group.listed_keys)
 
     async def _is_needed(self, group: _Group) -> bool:
-        """Whether metadata may still need data that has no manifest. A replica of the bucket can get the data long before the manifest."""
+        """Whether metadata may still need data that has no manifest.
+
+        A replica of the bucket can get the data long before the manifest.
+        """
         if self._metadata is None:
             return False
         keys, segment_id = group.keys, self._keys.segment_id_of(group.keys)

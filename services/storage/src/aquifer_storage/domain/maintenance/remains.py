@@ -49,9 +49,11 @@ class Remains:
         self._clusters = StoredClusters(objects, keys.prefix)
 
     async def delete(self, partition: TopicIdPartition) -> None:
-        """Deletes this cluster's segments that are not in the trash, if metadata confirms that the topic is deleted for good.
+        """Deletes this cluster's segments that are not in the trash, if metadata confirms that the
+        topic is deleted for good.
 
-        The partitions of a topic that has disabled tiering are deleted too, and may have new segments by now.
+        The partitions of a topic that has disabled tiering are deleted too, and may have new
+        segments by now.
         """
         await self._storage.require_identity()
         # That deletion spares the objects of other programs, and data that a restored topic uses.
@@ -61,14 +63,19 @@ class Remains:
                 pass
 
     async def delete_superseded(self, partition: TopicIdPartition) -> None:
-        """Deletes a live partition's data that has no manifest and whose offsets are in other segments. It may hold erased values."""
+        """Deletes a live partition's data that has no manifest and whose offsets are in other
+        segments. It may hold erased values.
+        """
         await self._storage.require_identity()
         await self._sweeper.sweep_partition(partition, self._purge.repair_pins)
 
     async def _unwanted(
         self, partition: TopicIdPartition
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """Data without a manifest names no owner. It counts as ours only if nothing in the store points to anyone else."""
+        """Data without a manifest names no owner.
+
+        It counts as ours only if nothing in the store points to anyone else.
+        """
         disposal, has_others = None, False
         nameless: list[RemoteLogSegmentMetadata] = []
         async for found in self._outside_trash(partition):
@@ -110,7 +117,10 @@ class Remains:
 
 
 def _is_of(manifest: Manifest, cluster_id: str) -> bool:
-    """Whether a cluster's broker nodes or one of its restores have written a segment. Apache Kafka may list its own elsewhere."""
+    """Whether a cluster's broker nodes or one of its restores have written a segment.
+
+    Apache Kafka may list its own elsewhere.
+    """
     owner = manifest.owner
     return (
         owner is not None

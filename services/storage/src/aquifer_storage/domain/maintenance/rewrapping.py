@@ -41,7 +41,9 @@ class Rewrapped:
 async def with_active_key(
     data: bytes, manifest: Manifest, transforms: SegmentTransforms
 ) -> tuple[bytes, str]:
-    """Return the encoded manifest of an encrypted segment with its data key wrapped anew, and the id of the active key."""
+    """Return the encoded manifest of an encrypted segment with its data key wrapped anew, and the
+    id of the active key.
+    """
     envelope, segment_id = manifest.encryption, manifest.data_metadata.segment_id.id
     assert envelope is not None
     ring = transforms.ring_for(segment_id, envelope)
@@ -108,7 +110,8 @@ class Rewrapper:
     async def _withdraw_if_deleted(
         self, metadata: RemoteLogSegmentMetadata, keys: SegmentKeys
     ) -> None:
-        """Delete the manifest again when another process deleted the segment meanwhile, in a store without conditional writes.
+        """Delete the manifest again when another process deleted the segment meanwhile, in a store
+        without conditional writes.
 
         A deletion removes the manifest, indexes, log, and then the manifest again. So either it
         removes this manifest too, or the log is already deleted.

@@ -1,7 +1,7 @@
 """Finishes the segment deletions that Apache Kafka started and gave up.
 
-On topic deletion Kafka moves every segment to DELETE_SEGMENT_STARTED, tries once and never retries. That state cannot be undone, so it
-proves that a segment is unwanted.
+On topic deletion Kafka moves every segment to DELETE_SEGMENT_STARTED, tries once and never retries.
+That state cannot be undone, so it proves that a segment is unwanted.
 """
 
 import asyncio
@@ -27,7 +27,10 @@ _KEEP_ENTRY_MS: Final = 7 * 24 * 3600 * 1000
 
 
 class StalledDeletions:
-    """Finishes stalled deletions. Every step is idempotent, so brokers and other replicas may do the same concurrently."""
+    """Finishes stalled deletions.
+
+    Every step is idempotent, so brokers and other replicas may do the same concurrently.
+    """
 
     def __init__(
         self,

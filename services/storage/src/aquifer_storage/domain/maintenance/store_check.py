@@ -33,10 +33,13 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckResult:
-    """Result of check `number` (from 1) of `total`. An unreachable store skips the remaining checks.
+    """Result of check `number` (from 1) of `total`.
+
+    An unreachable store skips the remaining checks.
 
     Attributes:
-        keeping: how the checked setting keeps deleted objects; empty if it does not, and None if that is unknown or was not checked.
+        keeping: how the checked setting keeps deleted objects; empty if it does not, and None if
+            that is unknown or was not checked.
         is_unverified: the check could not read its setting. The outcome is then OK.
     """
 
@@ -135,7 +138,10 @@ class StoreCheck:
         self._prefix = key_prefix + FOLDER
 
     async def run(self, names: Collection[str] = ()) -> AsyncGenerator[CheckResult]:
-        """Runs the named checks, or all. A failing store is a result, not an error. Safe to run concurrently with anything."""
+        """Runs the named checks, or all.
+
+        A failing store is a result, not an error. Safe to run concurrently with anything.
+        """
         run = f"{self._prefix}{self._clock.now_ms()}-{uuid4().hex}/"
         checks = [check for check in self._checks if not names or check.name in names]
         total = len(checks) + 2

@@ -125,7 +125,10 @@ async def _lifecycle(context: CheckContext) -> str:
 
 
 async def _create(context: CheckContext) -> str:
-    """Checks the write that segments, WAL files and manifests use. `_conditional_put` checks whether it is exclusive."""
+    """Checks the write that segments, WAL files and manifests use.
+
+    `_conditional_put` checks whether it is exclusive.
+    """
     key = context.key("o")
     written = await context.objects.create(key, b"new", sha256=hashlib.sha256(b"new").hexdigest())
     _expect(bool(written), "a new object is refused as existing")
@@ -426,7 +429,10 @@ STORE_CHECKS: Final = (
     Check(
         name="conditional-replace",
         run=_conditional_replace,
-        without="rewrapping during a deletion may leave a manifest without its log, which a scrub finds, and simultaneous recoveries may both take over the cluster",
+        without=(
+            "rewrapping during a deletion may leave a manifest without its log, which a scrub "
+            "finds, and simultaneous recoveries may both take over the cluster"
+        ),
     ),
     Check(name="listing", run=_listing),
     Check(
@@ -437,7 +443,10 @@ STORE_CHECKS: Final = (
     Check(
         name="deletion",
         run=_deletion,
-        on_failure="deleting a segment cannot finish: let the credentials delete objects and, on S3, list multipart uploads",
+        on_failure=(
+            "deleting a segment cannot finish: let the credentials delete objects and, on S3, "
+            "list multipart uploads"
+        ),
     ),
     Check(name="lifecycle", run=_lifecycle),
     *COST_CHECKS,

@@ -1,8 +1,10 @@
 """Verifies that the configured store is the one metadata describes.
 
-In the wrong store every deletion "succeeds" while the real objects stay, and copies split a log over two places. So a marker object holds
-an id, which metadata records. The id travels with a copy of the bucket. Metadata chooses it, so replicas that start together write the same
-marker even to a store without conditional writes. The contents are sampled at every start, since a copy may be incomplete.
+In the wrong store every deletion "succeeds" while the real objects stay, and copies split a log
+over two places. So a marker object holds an id, which metadata records. The id travels with a copy
+of the bucket. Metadata chooses it, so replicas that start together write the same marker even to a
+store without conditional writes. The contents are sampled at every start, since a copy may be
+incomplete.
 """
 
 import asyncio
@@ -166,7 +168,10 @@ class StoreIdentity:
         if expected and len(lost) > 1 and not segments.found and not files.found:
             for key in segments.missing:
                 if key in lost and not await self._sampler.has_reached(key):
-                    return f"it is an incomplete copy of {expected}, or was emptied: it has none of the newest objects, such as {key}"
+                    return (
+                        f"it is an incomplete copy of {expected}, or was emptied: it has none of "
+                        f"the newest objects, such as {key}"
+                    )
         if lost:
             logger.warning("store_lacks_objects", objects=len(lost), example=lost[0])
         accepted = recorded.accepted if here in recorded.accepted else (here, *recorded.accepted)

@@ -1,7 +1,8 @@
 """Distinguishes a store from a copy of it that has the same name.
 
-A bucket's name is unique only at one endpoint or in one account, and the marker's id travels with a copy. So the store records
-where it was found complete. A copy takes that record along, but is reached at another address or has a newer marker.
+A bucket's name is unique only at one endpoint or in one account, and the marker's id travels with a
+copy. So the store records where it was found complete. A copy takes that record along, but is
+reached at another address or has a newer marker.
 """
 
 import hashlib
@@ -59,6 +60,8 @@ class StorePlaces:
             return Places()
 
     async def write(self, places: Places) -> None:
-        """Writes the record. Replicas may overwrite each other; a place that is lost that way only has to be found complete again."""
+        """Writes the record. Replicas may overwrite each other; a place that is lost that way only
+        has to be found complete again.
+        """
         document = {"format_version": 1, **asdict(places)}
         await self._objects.put(self._key, json.dumps(document).encode())

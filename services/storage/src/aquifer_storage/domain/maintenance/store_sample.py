@@ -31,7 +31,10 @@ class StoreSampler:
         self._metadata = metadata
 
     async def segments(self) -> Sample:
-        """The last segments of the most recently written partitions. A copy in progress may have a manifest without its log."""
+        """The last segments of the most recently written partitions.
+
+        A copy in progress may have a manifest without its log.
+        """
         sampled = {
             segment.segment_id: self._keys.of(segment)
             for segment in await self._metadata.sample_segments()

@@ -13,7 +13,9 @@ _AHEAD: Final = 768
 
 
 class BulkListing:
-    """Lists manifests over connections that are opened for the purpose, so that consumers keep theirs. One listing at a time gets them."""
+    """Lists manifests over connections that are opened for the purpose, so that consumers keep
+    theirs. One listing at a time gets them.
+    """
 
     def __init__(
         self, objects: ObjectStore, keys: ObjectKeys, open_store: Callable[[], ObjectStore]

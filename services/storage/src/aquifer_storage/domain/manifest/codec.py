@@ -27,7 +27,9 @@ _WITH_BUNDLE: Final = 2
 _COMPACTED: Final = 3
 """The version of compacted segments, with or without a bundle. No reader may take one for a full copy."""
 _RESTORED: Final = 4
-"""The version of segments restored from the trash, with or without a bundle. Their data is not beside the manifest, and their marks are not those of failed copies."""
+"""The version of segments restored from the trash, with or without a bundle. Their data is not
+beside the manifest, and their marks are not those of failed copies.
+"""
 _MAX_BUNDLE_BYTES: Final = (1 << 31) - 1
 _MAX_LOG_BYTES: Final = 1 << 62
 """The sizes of a segment's objects must add up within 64 bits."""
@@ -104,7 +106,10 @@ def encode_abandoned(reason: str) -> bytes:
 
 
 def encode_restored(target: str) -> bytes:
-    """Encode the mark beside data that a restored segment uses. `target` is that one's manifest key, without the store's prefix."""
+    """Encode the mark beside data that a restored segment uses.
+
+    `target` is that one's manifest key, without the store's prefix.
+    """
     return _dumped({"format_version": _RESTORED, _RESTORED_AS: target})
 
 

@@ -51,8 +51,9 @@ def decode_location(custom_metadata: bytes | None) -> RemoteLogIndexLocation | N
 def encode_chunks(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> bytes | None:
     """Encode a small table of unencrypted chunks; None for any other.
 
-    After version int8 and crc int32, the CRC-32C of the segment id and what follows: of each chunk first and last offset from the
-    segment's start int32, length in the log int32, stored length int32, CRC-32C of the stored bytes int32, flags int8.
+    After version int8 and crc int32, the CRC-32C of the segment id and what follows: of each chunk
+    first and last offset from the segment's start int32, length in the log int32, stored length
+    int32, CRC-32C of the stored bytes int32, flags int8.
     """
     entries = table.entries
     if not 0 < len(entries) <= MAX_CHUNKS or any(entry.data_id.is_encrypted for entry in entries):

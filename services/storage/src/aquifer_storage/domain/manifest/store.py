@@ -41,7 +41,10 @@ _Listed = tuple[str, Mapping[str, int]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredManifest:
-    """A manifest and how large its object is. The data keys of a restored segment are its origin's. Only a listing sets `missing_keys`."""
+    """A manifest and how large its object is.
+
+    The data keys of a restored segment are its origin's. Only a listing sets `missing_keys`.
+    """
 
     manifest: Manifest
     keys: SegmentKeys
@@ -215,7 +218,9 @@ class ManifestStore:
     async def list(
         self, prefix: str, reader: Self | None = None, at_once: int = _READS_AT_ONCE
     ) -> AsyncGenerator[StoredManifest]:
-        """Yield every manifest whose key begins with a prefix, in the order of keys. `reader` reads them in place of this store.
+        """Yield every manifest whose key begins with a prefix, in the order of keys.
+
+        `reader` reads them in place of this store.
 
         Raises:
             CorruptSegmentError: some manifests are corrupt; raised after yielding the others.
@@ -234,7 +239,10 @@ class ManifestStore:
             )
 
     async def restored(self) -> AsyncGenerator[StoredManifest]:
-        """Yields the manifests of restored segments. It lists the whole store, but reads only manifests that have no data beside them."""
+        """Yields the manifests of restored segments.
+
+        It lists the whole store, but reads only manifests that have no data beside them.
+        """
         lone = (
             (key, sizes)
             async for key, sizes in self._listed("")

@@ -1,6 +1,8 @@
-"""The running cluster's side of its owner record: it answers challenges, and stops writing once another database owns the cluster.
+"""The running cluster's side of its owner record: it answers challenges, and stops writing once
+another database owns the cluster.
 
-An idle cluster only reads the record. It is written when the cluster starts or stops, and when a recovery asks.
+An idle cluster only reads the record. It is written when the cluster starts or stops, and when a
+recovery asks.
 """
 
 import asyncio
@@ -109,7 +111,10 @@ class ClusterOwner:
         return owner
 
     async def close(self) -> None:
-        """Records a stop, unless the cluster is known to run on. Best effort: without it, a recovery only waits longer."""
+        """Records a stop, unless the cluster is known to run on.
+
+        Best effort: without it, a recovery only waits longer.
+        """
         if self._held is None:
             return
         successor = ""
@@ -168,7 +173,11 @@ class ClusterOwner:
         await self._records.write(state.cluster_id, record, stored)
 
     async def _release(self, cluster_id: str, successor: str = "") -> None:
-        """Records that the cluster has stopped. Only the holder may, since a copy of the database has no brokers even while the original runs."""
+        """Records that the cluster has stopped.
+
+        Only the holder may, since a copy of the database has no brokers even while the original
+        runs.
+        """
         with suppress(CorruptSegmentError):
             stored = await self._records.read(cluster_id)
             if stored is not None and stored.record.holder == self._id:
@@ -181,12 +190,14 @@ class ClusterOwner:
 def _refusal(state: OwnerState, record: OwnerRecord) -> str | None:
     if record.version - state.version >= RESTORE_VERSION_GAP:
         return (
-            f"cluster {state.cluster_id} was recovered into another database, so nothing is written or deleted from here."
-            " Shut this installation down. To return to it, stop the other one and run `aquifer metadata rebuild --apply` here"
+            f"cluster {state.cluster_id} was recovered into another database, so nothing is "
+            "written or deleted from here. Shut this installation down. To return to it, stop the "
+            "other one and run `aquifer metadata rebuild --apply` here"
         )
     if state.version - record.version >= RESTORE_VERSION_GAP:
         return (
-            f"this database was rebuilt without taking over cluster {state.cluster_id}, so nothing is written or deleted."
-            " Unless this is a rehearsal, stop the brokers and repeat `aquifer metadata rebuild --apply`"
+            f"this database was rebuilt without taking over cluster {state.cluster_id}, so "
+            "nothing is written or deleted. Unless this is a rehearsal, stop the brokers and "
+            "repeat `aquifer metadata rebuild --apply`"
         )
     return None

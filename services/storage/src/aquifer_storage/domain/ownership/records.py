@@ -24,11 +24,12 @@ class OwnerRecord:
     """The content of an owner record.
 
     Attributes:
-        version: a metadata version of the owning database. Only a restore raises a version by `RESTORE_VERSION_GAP`, so this
-            tells the databases of one cluster apart.
+        version: a metadata version of the owning database. Only a restore raises a version by
+            `RESTORE_VERSION_GAP`, so this tells the databases of one cluster apart.
         holder: the storage process that last saw the cluster running; empty once it has stopped.
         interval_ms: how often the holder reads the record.
-        challenged: a recovery is waiting for the cluster to show that it is running, by clearing this.
+        challenged: a recovery is waiting for the cluster to show that it is running, by clearing
+            this.
     """
 
     version: int
@@ -88,7 +89,8 @@ class OwnerRecords:
     async def write(self, cluster_id: str, record: OwnerRecord, found: StoredRecord | None) -> bool:
         """Writes a record unless it has changed since it was `found`."""
         key = self._key(cluster_id)
-        # After a lost response, equal bytes count as our own write. The random id keeps another writer from sending the same bytes.
+        # After a lost response, equal bytes count as our own write. The random id keeps another
+        # writer from sending the same bytes.
         document = {"format_version": 1, **asdict(record), "write_id": uuid4().hex}
         data = json.dumps(document).encode()
         if found is None:

@@ -1,8 +1,9 @@
 """Keeps a process from changing a store with fewer safeguards than others have used there.
 
-Encryption and the trash are settings of each process, so one replica with an older configuration would write plain text
-or delete for good. Every process therefore records its safeguards in the store, and the record travels with a copy of the bucket.
-It also has the fingerprint of each key, because another key under a used id cannot read what the first has encrypted.
+Encryption and the trash are settings of each process, so one replica with an older configuration
+would write plain text or delete for good. Every process therefore records its safeguards in the
+store, and the record travels with a copy of the bucket. It also has the fingerprint of each key,
+because another key under a used id cannot read what the first has encrypted.
 """
 
 import asyncio
@@ -25,8 +26,11 @@ _REMEDIES: Final[Mapping[str, str]] = {
     " To store plain text on purpose, run `aquifer store waive key-ring`",
     Safeguard.SSE: "gets server-side encryption, but this process does not ask for it; set AQUIFER_STORAGE_S3__SSE."
     " To leave that to the bucket, run `aquifer store waive sse`",
-    Safeguard.METADATA: "belongs to a metadata service, without which deletions skip the trash; set AQUIFER_STORAGE_METADATA__ENDPOINTS."
-    " To do without on purpose, run `aquifer store waive metadata`",
+    Safeguard.METADATA: (
+        "belongs to a metadata service, without which deletions skip the trash; set "
+        "AQUIFER_STORAGE_METADATA__ENDPOINTS. To do without on purpose, run "
+        "`aquifer store waive metadata`"
+    ),
 }
 
 
@@ -36,7 +40,9 @@ class _Record(NamedTuple):
 
 
 class Safeguards:
-    """Compares this process's safeguards with the store's record. The last result stands while the store is unavailable.
+    """Compares this process's safeguards with the store's record.
+
+    The last result stands while the store is unavailable.
 
     Attributes:
         refusal: Cause and remedy, if the last comparison found that this process lacks one.
@@ -75,7 +81,10 @@ class Safeguards:
             raise PreconditionError(self.refusal, reason=ErrorReason.STORE_MISMATCH)
 
     async def refresh(self, *, records: bool = False) -> None:
-        """Compares again. From the first call with `records` on, it adds new keys. Only that call adds the safeguards, so that a waiver stands."""
+        """Compares again. From the first call with `records` on, it adds new keys.
+
+        Only that call adds the safeguards, so that a waiver stands.
+        """
         async with self._lock:
             try:
                 recorded = await self._read()
@@ -129,11 +138,15 @@ def _refusal(own: _Record, recorded: _Record) -> str | None:
     for lacking in sorted(recorded.safeguards - own.safeguards):
         if lacking not in _REMEDIES:
             return f"the store needs the safeguard {lacking!r} of a later release; upgrade this process"
-        return f"the store {_REMEDIES[lacking]} against a storage service that has the setting. Nothing is written or deleted"
+        return (
+            f"the store {_REMEDIES[lacking]} against a storage service that has the setting. "
+            "Nothing is written or deleted"
+        )
     for key_id, fingerprint in own.keys.items():
         if recorded.keys.get(key_id, fingerprint) != fingerprint:
             return (
-                f"key {key_id!r} of the key ring is not the key that the store has known by that id, so it cannot read what that one"
-                " has encrypted. Nothing is written or deleted. Put the earlier key back from your copy, and give a new key a new id"
+                f"key {key_id!r} of the key ring is not the key that the store has known by that "
+                "id, so it cannot read what that one has encrypted. Nothing is written or "
+                "deleted. Put the earlier key back from your copy, and give a new key a new id"
             )
     return None

@@ -19,7 +19,10 @@ _POLL_S: Final = 0.25
 
 
 class Takeover:
-    """Hands a cluster to a restored database. A read-only service cannot harm the cluster, so it neither asks nor claims."""
+    """Hands a cluster to a restored database.
+
+    A read-only service cannot harm the cluster, so it neither asks nor claims.
+    """
 
     def __init__(
         self,
@@ -82,7 +85,10 @@ class Takeover:
         await self._refresh_owner()
 
     async def _refresh_owner(self) -> None:
-        """Refreshes this process's view, since it may be the holder. After a failure, its next periodic check does so."""
+        """Refreshes this process's view, since it may be the holder.
+
+        After a failure, its next periodic check does so.
+        """
         if self._owner is not None:
             with suppress(AquiferError):
                 await self._owner.refresh()

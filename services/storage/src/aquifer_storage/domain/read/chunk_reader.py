@@ -106,13 +106,15 @@ class ChunkReader:
     async def load(
         self, segment: ReadableSegment, numbers: Sequence[int], memory_bytes: int
     ) -> int:
-        """Preload the first of some adjacent chunks with at most one request: into `memory_bytes` of memory, else to disk.
+        """Preload the first of some adjacent chunks with at most one request: into `memory_bytes`
+        of memory, else to disk.
 
         Returns:
             The number of leading chunks now cached; 0 if memory and disk are both full.
 
         Raises:
-            CorruptSegmentError, RemoteResourceNotFoundError, RemoteStorageUnavailableError: as `open`.
+            CorruptSegmentError, RemoteResourceNotFoundError, RemoteStorageUnavailableError: as
+                `open`.
         """
         entry = self.cache.find(segment.key(numbers[0]))
         size_bytes = min(memory_bytes, self._options.read_size_bytes)
@@ -269,7 +271,10 @@ class ChunkReader:
 
 
 def _request_end(segment: ReadableSegment, first: int, origin: int, plan: ReadPlan) -> int:
-    """Returns the position where a request ends. A short remainder of the segment is included, which saves a request."""
+    """Returns the position where a request ends.
+
+    A short remainder of the segment is included, which saves a request.
+    """
     start, size_bytes = segment.table.start_position(first), segment.table.data_size_bytes
     end = min(start + plan.request_bytes, origin + plan.limit_bytes)
     if plan.is_seek and end > start:

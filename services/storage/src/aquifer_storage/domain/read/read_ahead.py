@@ -61,11 +61,15 @@ class _Reader:
 
 
 class ReadAhead:
-    """Plans the read-ahead of each reader. A reader is identified by the offset at which it continues, so it keeps its window across segments.
+    """Plans the read-ahead of each reader.
+
+    A reader is identified by the offset at which it continues, so it keeps its window across
+    segments.
 
     A window grows with the bytes read, up to what hides the store's latency and per-connection
     bandwidth. Readers share half the cache in proportion to their rates, so that prefetched chunks
-    are read before they are evicted. A seek has no rate, so its share depends on the number of partitions being read.
+    are read before they are evicted. A seek has no rate, so its share depends on the number of
+    partitions being read.
     """
 
     def __init__(self, options: StorageOptions, speed: StoreSpeed) -> None:

@@ -1,7 +1,8 @@
 """Rewrites an offset index so that a lookup does not begin a chunk early.
 
-An entry of Kafka's index has the last offset of its batch. A lookup of any other offset in that batch finds the entry before it, and
-with large batches the reader then downloads a whole chunk only to skip it.
+An entry of Kafka's index has the last offset of its batch. A lookup of any other offset in that
+batch finds the entry before it, and with large batches the reader then downloads a whole chunk only
+to skip it.
 """
 
 from bisect import bisect_left

@@ -97,7 +97,9 @@ class SegmentReader:
         min_one_batch: bool,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncGenerator[tuple[int, memoryview]]:
-        """Yield whole record batches from the one that holds an offset, or the next, with their positions in the log."""
+        """Yield whole record batches from the one that holds an offset, or the next, with their
+        positions in the log.
+        """
         if max_bytes <= 0:
             raise InvalidRequestError(f"max_bytes is {max_bytes}; it must be positive")
         if not metadata.start_offset <= fetch_offset <= metadata.end_offset:

@@ -38,7 +38,9 @@ class ContentKind(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContentPosition:
-    """Identifies encrypted content within its segment or file: its kind, its number among that kind, and whether it is compressed."""
+    """Identifies encrypted content within its segment or file: its kind, its number among that
+    kind, and whether it is compressed.
+    """
 
     kind: ContentKind
     number: int

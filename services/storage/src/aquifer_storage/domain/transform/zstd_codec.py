@@ -71,7 +71,9 @@ def decompress(data: Buffer, size_bytes: int) -> bytes | None:
 
 
 def first_frame(data: memoryview) -> tuple[int, bytes] | None:
-    """Returns the stored size and the content of the frame at the start of the data; None if no whole frame is there."""
+    """Returns the stored size and the content of the frame at the start of the data; None if no
+    whole frame is there.
+    """
     if data[: len(zstandard.FRAME_HEADER)] != zstandard.FRAME_HEADER:
         return None
     frame = zstandard.ZstdDecompressor().decompressobj()

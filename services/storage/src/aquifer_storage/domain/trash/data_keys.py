@@ -27,7 +27,10 @@ class TrashKeys:
         self._transforms = transforms
 
     async def references(self) -> AsyncGenerator[KeyReference]:
-        """Yields a reference for each encrypted segment. One without a readable manifest cannot be restored, so it needs no key."""
+        """Yields a reference for each encrypted segment.
+
+        One without a readable manifest cannot be restored, so it needs no key.
+        """
         read = in_order(self._entries.of_topic(), self._entries.read, _AT_ONCE)
         async with aclosing(read) as results:
             async for key, _, manifest in results:

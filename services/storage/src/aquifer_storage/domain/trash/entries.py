@@ -1,10 +1,11 @@
 """The objects of the trash.
 
-An entry holds the manifest of a deleted segment, whose data objects stay where they are. Its key is the segment's own below
-`_aquifer/trash/`, followed by all that a listing or a purge needs, so that neither has to read it.
+An entry holds the manifest of a deleted segment, whose data objects stay where they are. Its key is
+the segment's own below `_aquifer/trash/`, followed by all that a listing or a purge needs, so that
+neither has to read it.
 
-A pin in the same folder names the restored segment that uses a deleted one's data. The mark at the manifest key does not suffice,
-because a deletion that arrives late removes whatever is at that key.
+A pin in the same folder names the restored segment that uses a deleted one's data. The mark at the
+manifest key does not suffice, because a deletion that arrives late removes whatever is at that key.
 """
 
 import hashlib
@@ -120,7 +121,9 @@ class TrashEntries:
         await self._objects.put(self.pin_of(origin), encode_restored(target))
 
     async def repair_pin(self, origin: SegmentKeys, holder: SegmentKeys) -> None:
-        """Pins the data of `origin` for a live segment, unless it is pinned for a live one from which `holder` was not restored."""
+        """Pins the data of `origin` for a live segment, unless it is pinned for a live one from
+        which `holder` was not restored.
+        """
         if (target := await self._pinned_for(origin)) is not None:
             pinned = keys_of_manifest(self._keys.prefix + target)
             own, other = map(self._keys.segment_id_of, (holder, pinned))
@@ -130,7 +133,9 @@ class TrashEntries:
         await self.pin(origin, holder)
 
     async def other_holder(self, origin: SegmentKeys, *own: SegmentKeys) -> str | None:
-        """Returns the topic folder of the segment that uses the data of `origin`, unless that is one of `own` or is gone."""
+        """Returns the topic folder of the segment that uses the data of `origin`, unless that is
+        one of `own` or is gone.
+        """
         target = await self._pinned_for(origin)
         if target is None or (holder := keys_of_manifest(self._keys.prefix + target)) in own:
             return None
@@ -156,13 +161,18 @@ class TrashEntries:
         return bool([info async for info in self._objects.list_objects(prefix)])
 
     async def is_live_or_trashed(self, keys: SegmentKeys) -> bool:
-        """Whether a segment has a manifest at its own key or in the trash. They are checked in the order in which a deletion moves it."""
+        """Whether a segment has a manifest at its own key or in the trash.
+
+        They are checked in the order in which a deletion moves it.
+        """
         return await self._objects.size_bytes(keys.manifest) is not None or await self.has(keys)
 
     async def of_topic(
         self, name: str = "", topic_id: KafkaUuid | None = None
     ) -> AsyncIterator[TrashEntry]:
-        """Yields the latest entry of each segment of all topics, or of those with a name or id, in the order of their keys."""
+        """Yields the latest entry of each segment of all topics, or of those with a name or id, in
+        the order of their keys.
+        """
         prefix = f"{name}-{topic_id or ''}" if name else ""
         async for entry in self.below(prefix):
             where = self.partition_of(entry) if name or topic_id else None
@@ -217,8 +227,8 @@ class TrashEntries:
 class TrashCursor:
     """Says whether segments are in the trash, for a caller that asks in the order of their keys.
 
-    One listing of the trash answers for nearly all of them. A segment that it lacks is looked up again, because it may have been
-    deleted since.
+    One listing of the trash answers for nearly all of them. A segment that it lacks is looked up
+    again, because it may have been deleted since.
     """
 
     def __init__(self, entries: TrashEntries, prefix: str = "") -> None:

@@ -70,7 +70,10 @@ class _CutLog:
 async def copy_parts(
     storage: RemoteStorage, wanted: Restoration, parts: Sequence[Part]
 ) -> AsyncGenerator[list[StoredSegment | str]]:
-    """Yields each copy, or the reason why there is none. It skips what other segments of the target have, and segments that are gone."""
+    """Yields each copy, or the reason why there is none.
+
+    It skips what other segments of the target have, and segments that are gone.
+    """
     folder = f"{wanted.target_topic}-{wanted.target_topic_id}/"
     async with closing(storage.list_stored_segments(folder)) as listing:
         present = [stored.metadata async for stored in listing]
@@ -100,9 +103,11 @@ async def find_outcomes(
     last: RemoteLogSegmentMetadata,
     later: Iterable[RemoteLogSegmentMetadata],
 ) -> dict[int, bool | None]:
-    """Returns, by first offset, whether each transaction commits that is undecided at the end of a restored log; None if that is unknown.
+    """Returns, by first offset, whether each transaction commits that is undecided at the end of a
+    restored log; None if that is unknown.
 
-    Apache Kafka records an outcome only with its marker, which can be in the `later` segments of the source.
+    Apache Kafka records an outcome only with its marker, which can be in the `later` segments of
+    the source.
     """
     outcomes: dict[int, bool | None] = {}
     with suppress(CorruptDataError, RemoteResourceNotFoundError):
@@ -220,7 +225,9 @@ def _cut_batch(batch: RecordBatch, last_offset: int, part: Part) -> RecordBatch:
 def _open_at(
     end_offset: int, aborted: Sequence[AbortedTransaction], undecided: Sequence[AbortedTransaction]
 ) -> bytes:
-    """Returns a producer snapshot with the transactions whose markers the cut leaves out, so that aborted records stay hidden."""
+    """Returns a producer snapshot with the transactions whose markers the cut leaves out, so that
+    aborted records stay hidden.
+    """
     producers = ProducerState(end_offset + 1)
     begun = [entry for entry in (*aborted, *undecided) if entry.first_offset <= end_offset]
     for entry in sorted(begun, key=lambda entry: entry.first_offset):

@@ -52,7 +52,10 @@ class TrashPurge:
         self._has_repaired = False
 
     async def repair_pins(self) -> None:
-        """Pins the data of all restored segments, once per process. A replica of the bucket can have their manifests without the pins."""
+        """Pins the data of all restored segments, once per process.
+
+        A replica of the bucket can have their manifests without the pins.
+        """
         async with self._repairing:
             if self._has_repaired:
                 return
@@ -68,10 +71,11 @@ class TrashPurge:
         self._due_ms = min(self._due_ms, entry.kept_until_ms)
 
     async def erase_due(self) -> int:
-        """Erases what is due by this process's clock and by the store's, and returns the number of segments.
+        """Erases what is due by this process's clock and by the store's, and returns the number of
+        segments.
 
-        It makes no request until an entry that it knows is due. After a pass it rests a millisecond for each entry, so that the
-        listings of a large trash stay rare.
+        It makes no request until an entry that it knows is due. After a pass it rests a millisecond
+        for each entry, so that the listings of a large trash stay rare.
 
         Raises:
             AquiferError: A request failed. The other entries were tried.

@@ -1,7 +1,8 @@
 """Gives segments in the trash to another topic without moving their data.
 
-The topic gets a manifest that names the deleted segment as its origin. A mark at the origin's manifest key and a pin in the trash keep
-the purge and the sweep away from the data, which goes when the new segment does.
+The topic gets a manifest that names the deleted segment as its origin. A mark at the origin's
+manifest key and a pin in the trash keep the purge and the sweep away from the data, which goes when
+the new segment does.
 """
 
 import asyncio
@@ -38,7 +39,10 @@ _AHEAD: Final = 200
 _CLOCK_MARGIN_MS: Final = 600_000
 _ERASED: Final = "it has just been erased"
 _CORRUPT: Final = "its manifest was missing or corrupt when it was deleted"
-_REPLACED: Final = "a later leader has used them again; the earlier records stay in the trash, so restore those under another name"
+_REPLACED: Final = (
+    "a later leader has used them again; the earlier records stay in the trash, so restore those "
+    "under another name"
+)
 _Read = tuple[TrashEntry, Manifest | str]
 
 
@@ -190,7 +194,10 @@ class TrashRestore:
         return True
 
     async def _take_over(self, entry: TrashEntry, target: str) -> str | None:
-        """Accepts the mark of this restore, or of one that gave up before its manifest. Otherwise returns the obstacle."""
+        """Accepts the mark of this restore, or of one that gave up before its manifest.
+
+        Otherwise returns the obstacle.
+        """
         try:
             found = await self._objects.get(entry.keys.manifest)
         except RemoteResourceNotFoundError:
@@ -220,7 +227,10 @@ def failure(number: int, offsets: range, cause: str) -> str:
 
 
 def _for_target(deleted: Manifest, wanted: Restoration) -> Manifest:
-    """Returns the restored segment's manifest. Its id is new, but derived from the old, so that a repeated restore writes the same manifest."""
+    """Returns the restored segment's manifest.
+
+    Its id is new, but derived from the old, so that a repeated restore writes the same manifest.
+    """
     old = deleted.metadata.segment_id
     partition = wanted.partition(old.topic_id_partition.partition)
     new_id = RemoteLogSegmentId(partition, restored_id(wanted.target_topic_id, old.id))

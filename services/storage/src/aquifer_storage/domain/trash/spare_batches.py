@@ -1,7 +1,8 @@
 """Finds the batches that one copy of some offsets has lost, and another still has.
 
-A rebuild forgets what is in the trash, so a leader may tier deleted records again. If their WAL file is lost by then, the later copy
-has fillers in their place. Whichever copy a restored topic serves must have the records.
+A rebuild forgets what is in the trash, so a leader may tier deleted records again. If their WAL
+file is lost by then, the later copy has fillers in their place. Whichever copy a restored topic
+serves must have the records.
 """
 
 from collections import defaultdict
@@ -121,9 +122,11 @@ def _usable(
     spares: Mapping[_Place, SpareBatch],
     open_at_end: Mapping[int, int],
 ) -> dict[int, SpareBatch]:
-    """Leaves out a transactional batch unless its transaction commits in the segment, or is known to be open at its end.
+    """Leaves out a transactional batch unless its transaction commits in the segment, or is known
+    to be open at its end.
 
-    A log that lost a batch with its segment may not know the transaction, so that no index would hide it after an abort.
+    A log that lost a batch with its segment may not know the transaction, so that no index would
+    hide it after an abort.
     """
     usable, known_from = {}, dict(open_at_end)
     for control in reversed(controls):

@@ -140,7 +140,10 @@ class WalFiles:
         return data
 
     async def _by_section(self, address: WalAddress, position: int, size: int) -> Buffer | None:
-        """Reads only the sections that a range touches. Returns None if the whole file should be read, which also reports any damage."""
+        """Reads only the sections that a range touches.
+
+        Returns None if the whole file should be read, which also reports any damage.
+        """
         outline = self._outlines.get(address)
         if outline is None or (wanted := outline.range_for(position, size)) is None:
             return None

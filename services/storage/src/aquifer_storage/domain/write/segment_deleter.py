@@ -1,7 +1,8 @@
 """Deletes the objects of a segment, on proof that Aquifer wrote them.
 
-Metadata may describe segments of another plugin, and Aiven's plugin stores `.log` and `.indexes` under exactly our keys. The proof is an
-object's stamp or, for unstamped objects (such as those copied without their metadata), our manifest beside them.
+Metadata may describe segments of another plugin, and Aiven's plugin stores `.log` and `.indexes`
+under exactly our keys. The proof is an object's stamp or, for unstamped objects (such as those
+copied without their metadata), our manifest beside them.
 
 Stored by 0.1.0: objects without a stamp.
 """
@@ -19,7 +20,9 @@ from aquifer_storage.domain.write.upload_claims import UploadClaims
 logger = structlog.get_logger(__name__)
 
 SWEEP_REASON: Final = "left over"
-"""The reason in the sweep's markers. They prove nothing. Stored by 0.1.0: such markers beside other programs' objects."""
+"""The reason in the sweep's markers. They prove nothing. Stored by 0.1.0: such markers beside other
+programs' objects.
+"""
 
 
 class SegmentDeleter:
@@ -31,9 +34,12 @@ class SegmentDeleter:
         self._claims = claims
 
     async def delete(self, keys: SegmentKeys, *, is_whole: bool = False) -> bool:
-        """Delete a segment's objects and abort its uploads; returns whether any were ours. Idempotent.
+        """Delete a segment's objects and abort its uploads; returns whether any were ours.
 
-        `is_whole` says that its manifest was seen. Its upload has then ended, and a stray second one is left to the sweep.
+        Idempotent.
+
+        `is_whole` says that its manifest was seen. Its upload has then ended, and a stray second
+        one is left to the sweep.
         """
         is_ours = await self._delete_objects(keys)
         if is_whole:

@@ -1,8 +1,10 @@
 """Copies segments into the store.
 
-A copy can race with a deletion, so it checks that its log still exists after it has written the manifest, even when it is cancelled.
-A process that is killed before that check can leave a manifest without data. A scrub finds it; the sweep keeps it, because a log that is
-restored from a backup needs it. An index bundle is never overwritten, because replicas with different chunk sizes make different ones.
+A copy can race with a deletion, so it checks that its log still exists after it has written the
+manifest, even when it is cancelled. A process that is killed before that check can leave a manifest
+without data. A scrub finds it; the sweep keeps it, because a log that is restored from a backup
+needs it. An index bundle is never overwritten, because replicas with different chunk sizes make
+different ones.
 """
 
 import asyncio
@@ -58,8 +60,8 @@ _OTHER_COPY_PAUSE_S = 0.3
 class SegmentWriter:
     """Copies and deletes segments.
 
-    The `.log` object goes first, then `.indexes` unless it is small enough for the manifest, and `.manifest` last: without it
-    nothing counts as copied.
+    The `.log` object goes first, then `.indexes` unless it is small enough for the manifest, and
+    `.manifest` last: without it nothing counts as copied.
     """
 
     def __init__(
@@ -240,7 +242,8 @@ class SegmentWriter:
         """
         if await self._withdraw_if_log_missing(copied.keys):
             raise ConcurrentUpdateError(
-                f"segment {copied.manifest.metadata.segment_id} was deleted while it was copied; copy with a new segment id"
+                f"segment {copied.manifest.metadata.segment_id} was deleted while it was copied; "
+                "copy with a new segment id"
             )
 
     async def _withdraw_if_log_missing(self, keys: SegmentKeys) -> bool:

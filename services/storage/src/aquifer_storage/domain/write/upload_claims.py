@@ -1,7 +1,8 @@
 """Proof that a multipart upload is ours.
 
-S3 reveals only the key of an incomplete upload, and other plugins use keys of the same form. So a copy writes a claim before it starts an
-upload. The claim outlives the copy, because a retried request may have started a second upload; the sweep removes both.
+S3 reveals only the key of an incomplete upload, and other plugins use keys of the same form. So a
+copy writes a claim before it starts an upload. The claim outlives the copy, because a retried
+request may have started a second upload; the sweep removes both.
 """
 
 import hashlib

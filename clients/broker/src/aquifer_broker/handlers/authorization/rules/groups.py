@@ -93,7 +93,10 @@ def describe_share_offsets(call: Call, access: Access, handler: NextHandler) -> 
 async def _offsets_of_groups(
     call: Call, access: Access, handler: NextHandler, topics: ElementRule, name_field: str
 ) -> Answer:
-    """Checks each group and its topics. The handler gets all allowed groups at once, so that it can merge repeated ones."""
+    """Checks each group and its topics.
+
+    The handler gets all allowed groups at once, so that it can merge repeated ones.
+    """
     groups, denied = await ElementRule(_DESCRIBE_GROUP, failed_group).split(
         call, access, call.body.groups
     )

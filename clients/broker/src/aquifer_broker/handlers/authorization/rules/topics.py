@@ -96,7 +96,10 @@ async def _produce_partly(
 def fetch(
     call: Call[FetchRequest], access: Access, handler: NextHandler
 ) -> Awaitable[FetchResponse]:
-    """Read on each topic, which in a session the request need not name. The handler itself refuses a replica id from anyone but that broker."""
+    """Read on each topic, which in a session the request need not name.
+
+    The handler itself refuses a replica id from anyone but that broker.
+    """
     if replica_id_of(call.body, call.version) < 0:
 
         def may_read(name: str) -> bool:

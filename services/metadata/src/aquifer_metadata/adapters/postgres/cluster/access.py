@@ -1,4 +1,7 @@
-"""ACLs, SCRAM credentials and client quotas. A change also raises the cluster's version, which prompts brokers to sync."""
+"""ACLs, SCRAM credentials and client quotas.
+
+A change also raises the cluster's version, which prompts brokers to sync.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -154,7 +157,9 @@ class SqlAccessStore:
 async def advance_access(
     connection: AsyncConnection, *, suspended: bool | None = None, above: int = 0
 ) -> None:
-    """Raises the version of ACLs and credentials to at least the current time, so that a restored database does not reuse one."""
+    """Raises the version of ACLs and credentials to at least the current time, so that a restored
+    database does not reuse one.
+    """
     await connection.execute(
         update(cluster).values(
             access_version=func.greatest(cluster.c.access_version, _NOW_MICROS, above) + 1,
@@ -176,7 +181,10 @@ async def change_quotas(connection: AsyncConnection, changes: QuotaChanges) -> N
 
 
 async def advance_quotas(connection: AsyncConnection) -> None:
-    """Raises the version of the quotas. It is separate, because raising that of the ACLs could hide a rollback of the ACLs."""
+    """Raises the version of the quotas.
+
+    It is separate, because raising that of the ACLs could hide a rollback of the ACLs.
+    """
     version = func.greatest(cluster.c.quota_version, _NOW_MICROS) + 1
     await connection.execute(update(cluster).values(quota_version=version))
 
@@ -247,7 +255,8 @@ async def check_has_authorizer(connection: AsyncConnection, broker: BrokerInfo) 
     """Raises `InvalidConfigurationError` for a broker that would let every client past the cluster's ACLs."""
     if Guard.NOBODY in broker.features and await connection.scalar(select(select(acl).exists())):
         raise InvalidConfigurationError(
-            f"broker {broker.broker_id} has no authorizer, so it would ignore the cluster's ACLs; set authorizer.class.name."
-            " To go without one, first delete all ACLs through a broker that has one",
+            f"broker {broker.broker_id} has no authorizer, so it would ignore the cluster's ACLs; "
+            "set authorizer.class.name. To go without one, first delete all ACLs through a broker "
+            "that has one",
             metadata={"brokerId": str(broker.broker_id)},
         )

@@ -58,8 +58,8 @@ INSERT INTO partition_bounds (topic_id, partition, basis)
 SELECT topic_id, partition, '{Basis.DECLARED}' FROM topic_partition
 WHERE topic_id = ANY(:topic_ids)
 """)
-# No replica has deleted more than was copied. With the metadata topic that offset is unknown here, so the basis is reset too,
-# and the audit takes the replicas' starts on trust.
+# No replica has deleted more than was copied. With the metadata topic that offset is unknown here,
+# so the basis is reset too, and the audit takes the replicas' starts on trust.
 _GIVE_UP_REMOTE: Final = text("""
 INSERT INTO partition_bounds AS b (topic_id, partition, start_offset)
 SELECT topic_id, partition, coalesce((
@@ -96,7 +96,9 @@ async def list_bounds(
 async def record_bounds(
     connection: AsyncConnection, bounds: Sequence[StoredBounds]
 ) -> list[StoredBounds]:
-    """Replaces the bounds whose version is still current, and returns those of the given partitions that have losses."""
+    """Replaces the bounds whose version is still current, and returns those of the given partitions
+    that have losses.
+    """
     rows = _given(
         [
             reported.known._asdict()

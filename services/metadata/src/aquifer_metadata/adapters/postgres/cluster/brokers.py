@@ -222,12 +222,14 @@ class SqlBrokerStore:
             hosted = topic_partition.c.replicas.contains([broker_id])
             if replicas := await rows.load_partitions(connection, hosted, ~rows.IS_COORDINATED):
                 raise InvalidRequestError(
-                    f"broker {broker_id} still has replicas ({len(replicas)}, including {replicas[0].label}); reassign them first"
+                    f"broker {broker_id} still has replicas ({len(replicas)}, including "
+                    f"{replicas[0].label}); reassign them first"
                 )
             if saved := await deleted_topics.saved_on(connection, broker_id):
                 raise InvalidRequestError(
-                    f"broker {broker_id} has logs of topic {saved!r}, which is in the trash and cannot be moved before brokers"
-                    " host it again; restore the topic, or erase it with `aquifer trash empty`"
+                    f"broker {broker_id} has logs of topic {saved!r}, which is in the trash and "
+                    "cannot be moved before brokers host it again; restore the topic, or erase it "
+                    "with `aquifer trash empty`"
                 )
             if existing.alive:
                 raise InvalidRequestError(f"broker {broker_id} is running; stop it first")
@@ -425,7 +427,9 @@ async def _delete(changes: cluster_log.ClusterTransaction, condition: ColumnElem
 
 
 def _is_used(broker_id: int) -> ColumnElement[bool]:
-    """Whether an id is taken. After a rebuild, a broker that has yet to return appears only in the lists of replicas."""
+    """Whether an id is taken. After a rebuild, a broker that has yet to return appears only in the
+    lists of replicas.
+    """
     return or_(
         exists().where(broker.c.broker_id == broker_id),
         exists().where(broker_claim.c.broker_id == broker_id),

@@ -1,7 +1,8 @@
 """The cluster's version and the log of its changes.
 
-Every change of brokers, topics, partitions and settings happens in a transaction that holds the one row of `cluster`, so that
-versions follow the order of commits. The log names what changed, not how: a reader takes the state from the tables.
+Every change of brokers, topics, partitions and settings happens in a transaction that holds the one
+row of `cluster`, so that versions follow the order of commits. The log names what changed, not how:
+a reader takes the state from the tables.
 """
 
 import uuid
@@ -31,7 +32,9 @@ _NOW_MS = cast(func.extract("epoch", func.now()) * 1000, BigInteger)
 CURRENT_WAL_EPOCH = _NOW_MS - _NOW_MS % cluster.c.wal_epoch_ms
 """Epochs are numbered by their start time, so the first change to a restored database raises the floor again."""
 SERVER_RUN: Final = "concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time())"
-"""SQL for a text that changes when PostgreSQL is replaced, restarts or crashes, and so whenever commits may have been lost."""
+"""SQL for a text that changes when PostgreSQL is replaced, restarts or crashes, and so whenever
+commits may have been lost.
+"""
 _VERSION: Final = DriverStatement("SELECT version FROM cluster")
 
 

@@ -36,7 +36,8 @@ class SqlClockStore:
         async def work(connection: AsyncConnection) -> ClockReadings:
             before_ms = self._clock.now_ms()
             database_ms, skews_ms = (await connection.execute(_READINGS)).one()
-            # Take the local time during the query that is closest to the database's, so that a slow query does not look like skew.
+            # Take the local time during the query that is closest to the database's, so that a slow
+            # query does not look like skew.
             service_ms = min(max(before_ms, database_ms), self._clock.now_ms())
             return ClockReadings(
                 database_time_ms=database_ms, service_time_ms=service_ms, skews_ms=skews_ms or {}

@@ -22,13 +22,18 @@ SELECT name FROM topic WHERE (trim(configs ->> '{DISKLESS_MODE}') = 'coordinator
 async def check_may_compact(
     connection: AsyncConnection, configs: Mapping[str, str], before: Mapping[str, str]
 ) -> None:
-    """Raises `InvalidConfigurationError` if a topic is to become compacted and coordinated, and the cluster is not ready for that."""
+    """Raises `InvalidConfigurationError` if a topic is to become compacted and coordinated, and the
+    cluster is not ready for that.
+    """
     if not is_compacted_remotely(requested_configs(configs)) or is_compacted_remotely(
         requested_configs(before)
     ):
         return
     if await connection.scalar(STATE_IN_USE):
-        remedy = "a coordinated topic can be compacted only with segment metadata in PostgreSQL; see `aquifer metadata import`"
+        remedy = (
+            "a coordinated topic can be compacted only with segment metadata in PostgreSQL; see "
+            "`aquifer metadata import`"
+        )
         raise refusal("cleanup.policy", configs["cleanup.policy"], remedy)
 
 

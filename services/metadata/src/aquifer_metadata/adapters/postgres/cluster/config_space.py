@@ -41,7 +41,8 @@ class ConfigSpace:
         self._used_bytes += added_bytes
 
     async def admit(self, name: str, *, validate_only: bool) -> None:
-        """Checks that a broker id or group may get its first config, and deletes the rows of others that have none left.
+        """Checks that a broker id or group may get its first config, and deletes the rows of others
+        that have none left.
 
         Raises:
             InvalidRequestError: The name is too long, or too many have configs.

@@ -33,7 +33,10 @@ _IS_DUE: Final = select(
 async def brokers_changed(
     changes: ClusterTransaction, *, orderly: bool, before: BrokerDefaults | None = None
 ) -> None:
-    """Recomputes the defaults after a broker has come or gone. An `orderly` change, unlike a lease expiry, starts `CHANGE_AFTER`."""
+    """Recomputes the defaults after a broker has come or gone.
+
+    An `orderly` change, unlike a lease expiry, starts `CHANGE_AFTER`.
+    """
     change_at = func.now() + CHANGE_AFTER if orderly else None
     await changes.connection.execute(update(cluster).values(defaults_change_at=change_at))
     await compare_defaults(changes, before)
@@ -42,7 +45,10 @@ async def brokers_changed(
 async def compare_defaults(
     changes: ClusterTransaction, before: BrokerDefaults | None = None
 ) -> bool:
-    """Recomputes the cluster's defaults, and returns whether they changed. `before` has the brokers' defaults before an operator's edit."""
+    """Recomputes the cluster's defaults, and returns whether they changed.
+
+    `before` has the brokers' defaults before an operator's edit.
+    """
     connection = changes.connection
     state = (await connection.execute(_STATE)).one()
     current = {default["key"]: ClusterDefault(**default) for default in state.defaults}

@@ -1,8 +1,10 @@
 """Moves topics to the trash, and removes what is left of deleted ones.
 
-A topic in the trash has a row in `deleted_topic`, with the offsets of its groups. It is normally hidden: its partitions keep their rows,
-and brokers go on hosting them. Otherwise it is saved: its row describes the partitions, and brokers only keep their logs. That is the
-form of the cluster manifest, and it lasts until `trash.restoring` can hide the topic. Stored by 0.5.0: only saved topics.
+A topic in the trash has a row in `deleted_topic`, with the offsets of its groups. It is normally
+hidden: its partitions keep their rows, and brokers go on hosting them. Otherwise it is saved: its
+row describes the partitions, and brokers only keep their logs. That is the form of the cluster
+manifest, and it lasts until `trash.restoring` can hide the topic. Stored by 0.5.0: only saved
+topics.
 """
 
 import uuid
@@ -130,7 +132,9 @@ async def saved_on(connection: AsyncConnection, broker_id: int) -> str | None:
 
 
 async def restore_starts(connection: AsyncConnection, topic_id: uuid.UUID) -> None:
-    """Gives a saved topic the log starts that a rebuild has lost, so that deleted records stay deleted. Call it before its logs start."""
+    """Gives a saved topic the log starts that a rebuild has lost, so that deleted records stay
+    deleted. Call it before its logs start.
+    """
     await connection.execute(_RESTORE_STARTS, {"topic_id": topic_id})
 
 

@@ -1,4 +1,6 @@
-"""Creates topics under an id that already has remote segments or a log in the journal, after a rebuild or an undone deletion."""
+"""Creates topics under an id that already has remote segments or a log in the journal, after a
+rebuild or an undone deletion.
+"""
 
 import uuid
 from collections.abc import Collection, Sequence
@@ -159,9 +161,11 @@ async def has_given_id(connection: AsyncConnection, topic_id: uuid.UUID) -> bool
 async def above_deleted(
     connection: AsyncConnection, partitions: Sequence[PartitionInfo]
 ) -> tuple[PartitionInfo, ...]:
-    """Returns new partitions of a topic with a given id, with leader epochs above those of any deleted topic.
+    """Returns new partitions of a topic with a given id, with leader epochs above those of any
+    deleted topic.
 
-    An erased topic may have had the id. Transaction coordinators remember positions in its logs, which must not occur again.
+    An erased topic may have had the id. Transaction coordinators remember positions in its logs,
+    which must not occur again.
     """
     lowest = (await connection.execute(select(cluster.c.deleted_leader_epoch))).scalar_one() + 1
     return tuple(

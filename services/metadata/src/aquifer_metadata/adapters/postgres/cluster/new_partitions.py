@@ -96,7 +96,10 @@ class PartitionFactory:
         return replace(new, configs=stateless.with_default_mode(new.configs, brokers))
 
     async def with_declared_factor(self, connection: AsyncConnection, new: NewTopic) -> NewTopic:
-        """Records the replication factor among the configs of a coordinated topic. Call it after `of_new`, which validates it."""
+        """Records the replication factor among the configs of a coordinated topic.
+
+        Call it after `of_new`, which validates it.
+        """
         if not is_coordinated(new.configs):
             return new
         default = (await self.default_counts(connection))[DEFAULT_REPLICATION_FACTOR].value

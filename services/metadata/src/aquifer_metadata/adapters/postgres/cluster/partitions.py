@@ -92,7 +92,8 @@ class SqlPartitionStore:
     async def change_isrs(self, requests: Sequence[IsrChange]) -> list[PartitionResult]:
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await rows.live_broker_epochs(changes.connection)
-            # Refuse a leader that has not heard of its topic's conversion: it would adopt the returned state, and lead again.
+            # Refuse a leader that has not heard of its topic's conversion: it would adopt the
+            # returned state, and lead again.
             loaded = await _by_id(changes.connection, requests)
             current = [
                 None
@@ -114,7 +115,9 @@ class SqlPartitionStore:
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
     ) -> None:
-        """Records the reports, and rewinds group offsets in the transaction that ends a leader's recovery, so exactly once and before any write."""
+        """Records the reports, and rewinds group offsets in the transaction that ends a leader's
+        recovery, so exactly once and before any write.
+        """
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await rows.live_broker_epochs(changes.connection)
@@ -283,7 +286,9 @@ async def _routing_of(
     partitions: Iterable[rows.StoredPartition],
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> Callable[[rows.StoredPartition, PartitionInfo], PartitionInfo]:
-    """Returns a function that applies `Routing` to the next state of a replicated partition, and leaves others alone."""
+    """Returns a function that applies `Routing` to the next state of a replicated partition, and
+    leaves others alone.
+    """
     is_needed = any(not partition.coordinated for partition in partitions)
     brokers = await rows.load_brokers(changes.connection) if is_needed else ()
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)

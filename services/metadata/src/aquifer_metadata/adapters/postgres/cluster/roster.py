@@ -47,7 +47,11 @@ UPDATE process SET state = :state WHERE process_id = ANY(CAST(:ids AS bigint[]))
 
 
 class SqlRosterStore:
-    """Implements `RosterStore`. To save a statement, an exchange also sets the gauge of shards that have partitions and no working owner."""
+    """Implements `RosterStore`.
+
+    To save a statement, an exchange also sets the gauge of shards that have partitions and no
+    working owner.
+    """
 
     def __init__(self, database: Database, meter: Meter | None = None) -> None:
         self._database = database

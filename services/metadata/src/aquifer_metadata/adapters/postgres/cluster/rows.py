@@ -92,7 +92,9 @@ IS_COORDINATED: Final = (
     | topic_partition.c.topic_id.in_(_LINKED_IDS)
     | IS_READ_REPLICA
 )
-"""Matches partitions that have a single serving broker instead of replicas: coordinated ones, and those of a read replica."""
+"""Matches partitions that have a single serving broker instead of replicas: coordinated ones, and
+those of a read replica.
+"""
 
 
 class StoredPartition(NamedTuple):
@@ -177,7 +179,10 @@ def broker_values(value: topology.BrokerInfo) -> dict[str, Any]:
 
 
 def partition_from_row(row: Sequence[Any]) -> topology.PartitionInfo:
-    """Converts a row that begins with the columns of `topic_partition`. Reading them by name would take twice as long."""
+    """Converts a row that begins with the columns of `topic_partition`.
+
+    Reading them by name would take twice as long.
+    """
     _, number, replicas, isr, leader, leader_epoch, partition_epoch, *rest = row
     target, original, offline, last_known_isr, log_ends, is_recovering, shard, *rest = rest
     directories, missing, min_resume_offset, *_ = rest
@@ -268,7 +273,10 @@ async def load_hosted_topics(
     topic_ids: Iterable[uuid.UUID],
     if_deleted: Iterable[uuid.UUID] = (),
 ) -> tuple[topology.TopicInfo, ...]:
-    """Returns those of the topics that brokers host, with their partitions. One of `if_deleted` counts only while it is hidden."""
+    """Returns those of the topics that brokers host, with their partitions.
+
+    One of `if_deleted` counts only while it is hidden.
+    """
     ids, key = list(topic_ids), hosted_topic.c.topic_id
     is_named = has_id_of(key, [*ids, *if_deleted])
     is_wanted = hosted_topic.c.is_hidden | has_id_of(key, ids)
@@ -352,7 +360,8 @@ async def _partition_pages(
 ) -> AsyncIterator[Sequence[Row[Any]]]:
     """Yields the rows of a query of `topic_partition` in the order of their keys, a few at a time.
 
-    The driver converts a whole result without a pause, and a server-side cursor would stay open if the call were cancelled.
+    The driver converts a whole result without a pause, and a server-side cursor would stay open if
+    the call were cancelled.
     """
     key = tuple_(*topic_partition.primary_key)
     page = query = query.order_by(*topic_partition.primary_key).limit(_ROWS_PER_STEP + 1)
@@ -421,7 +430,9 @@ async def load_election_configs(
 async def load_some_configs(
     connection: AsyncConnection, keys: Sequence[str], condition: ColumnElement[bool]
 ) -> dict[uuid.UUID, dict[str, str]]:
-    """Returns the values of some config keys by topic id, for the topics that meet a condition on `hosted_topic`. Unset keys are left out."""
+    """Returns the values of some config keys by topic id, for the topics that meet a condition on
+    `hosted_topic`. Unset keys are left out.
+    """
     query = select(hosted_topic.c.topic_id, *(hosted_topic.c.configs[key].astext for key in keys))
 
     def convert(row: Sequence[Any]) -> tuple[uuid.UUID, dict[str, str]]:

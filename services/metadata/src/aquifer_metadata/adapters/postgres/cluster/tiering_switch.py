@@ -24,7 +24,8 @@ FROM remote_log_partition p WHERE p.topic_id = :topic_id AND p.delete_state IS N
 ORDER BY p.partition FOR UPDATE OF p
 """)
 
-# The kept start stays for the segments in the trash. Its first step loses its start, because untiered records were dropped.
+# The kept start stays for the segments in the trash. Its first step loses its start, because
+# untiered records were dropped.
 _REOPEN: Final = text(f"""
 WITH opened AS (
   UPDATE remote_log_partition SET delete_state = NULL, earliest_log_offset = NULL, version = version + 1,
@@ -42,10 +43,12 @@ SELECT topic_id, partition, version, :now_ms, :now_ms, 'tiering enabled again', 
 
 
 async def check_deletions_finished(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
-    """Returns whether a topic has deleted remote partitions to reopen, and locks their rows until the transaction ends.
+    """Returns whether a topic has deleted remote partitions to reopen, and locks their rows until
+    the transaction ends.
 
     Raises:
-        PreconditionError: remote data is still being deleted (INVALID_PARTITION_TRANSITION); metadata keys `from`, `partition`.
+        PreconditionError: remote data is still being deleted (INVALID_PARTITION_TRANSITION);
+            metadata keys `from`, `partition`.
     """
     rows = (await connection.execute(_DELETIONS, {"topic_id": topic_id})).mappings().all()
     for row in rows:

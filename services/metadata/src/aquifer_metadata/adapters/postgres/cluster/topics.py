@@ -313,12 +313,18 @@ class SqlTopicStore:
     async def _restored(
         self, creation: _Creation, kept: restoring.KeptTopic, given: NewTopic
     ) -> TopicResult:
-        """Takes a topic out of the trash, with the request's settings and further partitions. All checks precede the first write."""
+        """Takes a topic out of the trash, with the request's settings and further partitions.
+
+        All checks precede the first write.
+        """
         changes, factory = creation.changes, creation.factory
         connection = changes.connection
         if kept.name != given.name:
             raise InvalidRequestError(
-                f"topic id {given.topic_id} belongs to the deleted topic {kept.name!r}, which returns only under that name",
+                (
+                    f"topic id {given.topic_id} belongs to the deleted topic {kept.name!r}, which "
+                    "returns only under that name"
+                ),
                 reason=ErrorReason.INVALID_TOPIC,
                 metadata={"topic": given.name},
             )
@@ -373,7 +379,9 @@ class SqlTopicStore:
 async def _configure_recovered(
     creation: _Creation, existing: TopicInfo, new: NewTopic
 ) -> TopicResult:
-    """Adds a request's settings and partitions to a topic that a rebuild has just restored, so that creating it by id succeeds."""
+    """Adds a request's settings and partitions to a topic that a rebuild has just restored, so that
+    creating it by id succeeds.
+    """
     changes = creation.changes
     configs = configs_to_store({**existing.configs, **new.configs}, existing.configs, new.configs)
     if is_coordinated(configs) and new.replication_factor != -1:
@@ -461,7 +469,9 @@ async def _insert_added(
 
 
 async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicInfo | None:
-    """Returns the topic with the requested name and id, if its expiration is still paused and its replicas fit the request."""
+    """Returns the topic with the requested name and id, if its expiration is still paused and its
+    replicas fit the request.
+    """
     if new.topic_id is None or new.assignments:
         return None
     matches = await load_topics(

@@ -23,7 +23,9 @@ CROSS JOIN jsonb_array_elements(k.steps) step WHERE (step ->> 4)::bigint > {DATA
 
 
 class BrokerTrashRules:
-    """The policy's rules. Settings that make deletions final reach brokers only once the earlier deletions of those topics are tiered."""
+    """The policy's rules. Settings that make deletions final reach brokers only once the earlier
+    deletions of those topics are tiered.
+    """
 
     def __init__(self, database: Database, policy: TrashPolicy, clock: Clock) -> None:
         self._database = database

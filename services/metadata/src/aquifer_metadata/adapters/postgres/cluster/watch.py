@@ -68,8 +68,9 @@ class _Reads:
 class SqlClusterWatch:
     """Implements `ClusterWatch`.
 
-    Recent deltas are kept for watchers that are slightly behind. One that is further behind gets the sum of what it missed.
-    Snapshots are read apart from deltas, so that a starting broker does not delay the others.
+    Recent deltas are kept for watchers that are slightly behind. One that is further behind gets
+    the sum of what it missed. Snapshots are read apart from deltas, so that a starting broker does
+    not delay the others.
     """
 
     def __init__(

@@ -39,7 +39,8 @@ _IS_OBSOLETE: Final = conversion_report.c.topic_id.not_in(
 _HAS_WORK: Final = select(
     exists(select(topic.c.topic_id).where(IS_CONVERTING)), exists().where(_IS_OBSOLETE)
 )
-# The logs get the former leader's epoch. The first home has a higher one, and so writes the bounds to the journal and its mirror.
+# The logs get the former leader's epoch. The first home has a higher one, and so writes the bounds
+# to the journal and its mirror.
 _SEED: Final = text("""
 INSERT INTO coordinated_log (
   topic_id, partition, shard, leader_epoch, log_start_offset, released_offset, released_epoch, end_offset, producers)

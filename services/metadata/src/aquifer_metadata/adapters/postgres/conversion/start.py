@@ -25,7 +25,9 @@ SELECT partition FROM remote_log_partition p WHERE topic_id = :topic_id AND EXIS
 async def admit_conversion(
     connection: AsyncConnection, name: str, *, before: Mapping[str, str], after: Mapping[str, str]
 ) -> None:
-    """Raises `InvalidConfigurationError` if a change begins a conversion that cannot work, or cancels one at the cost of records."""
+    """Raises `InvalidConfigurationError` if a change begins a conversion that cannot work, or
+    cancels one at the cost of records.
+    """
     if conversion_of(after) and not conversion_of(before):
         [info] = await load_topics(connection, topic.c.name == name)
         check_convertible(info, await load_brokers(connection))

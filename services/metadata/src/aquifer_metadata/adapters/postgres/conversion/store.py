@@ -32,8 +32,8 @@ IS_CONVERTING: Final = literal_column(f"configs ? '{CONVERSION}'", Boolean)
 _NOW_MS: Final = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 _PROGRESS: Final = ("conversion", "leader_epoch", "waits_for", "tiered_offset", "target_offset")
 _COLUMNS: Final = (*_PROGRESS, "log_start_offset", "released_epoch", "producers")
-# Marks that a leader lacked the start of its log. The mark stays for the whole conversion, because that leader is still a
-# replica, and does not fetch the older records from a successor.
+# Marks that a leader lacked the start of its log. The mark stays for the whole conversion, because
+# that leader is still a replica, and does not fetch the older records from a successor.
 _WAS_PARTIAL: Final = -1
 # Needs no lock: a report counts only while its phase and leader epoch are the current ones.
 _REPORT: Final = text(f"""

@@ -1,7 +1,8 @@
 """Fences the writes of group and transaction coordinators, one at a time or in batches.
 
-A write checks its coordinator last, while it holds its row locks. Either a successor wrote first, and its registration is visible,
-or the successor waits and writes afterwards. `check_coordinator` has the rule.
+A write checks its coordinator last, while it holds its row locks. Either a successor wrote first,
+and its registration is visible, or the successor waits and writes afterwards. `check_coordinator`
+has the rule.
 """
 
 import asyncio
@@ -64,10 +65,16 @@ class _RefusedError(AquiferError):
 
 
 class FencedBatches[W, R]:
-    """Lets concurrent writes of one kind share a transaction. A refused write changes nothing, and the others are stored without it."""
+    """Lets concurrent writes of one kind share a transaction.
+
+    A refused write changes nothing, and the others are stored without it.
+    """
 
     def __init__(self, database: Database, store: Store[W, R]) -> None:
-        """`store` makes the writes as if in order, and returns a result or an error for each. It must lock rows in a fixed order."""
+        """`store` makes the writes as if in order, and returns a result or an error for each.
+
+        It must lock rows in a fixed order.
+        """
         self._database = database
         self._store = store
         slots = asyncio.Semaphore(_MAX_TRANSACTIONS)
@@ -81,7 +88,10 @@ class FencedBatches[W, R]:
         )
 
     async def write(self, write: W, coordination: Coordination | None, *, rows: int = 1) -> R:
-        """Returns once the write is committed. One with many rows gets a transaction of its own, so that it delays no other."""
+        """Returns once the write is committed.
+
+        One with many rows gets a transaction of its own, so that it delays no other.
+        """
         if rows > _MAX_SHARED_ROWS:
             [result] = await self._commit([(write, coordination)])
         else:

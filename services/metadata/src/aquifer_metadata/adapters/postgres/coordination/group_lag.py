@@ -1,7 +1,8 @@
 """Sums the lag of groups in PostgreSQL, so that no row per group and partition leaves it.
 
-A call reads only its broker's partitions and their positions, by index, so one call from every broker costs the same in total for any number of brokers.
-OFFSET 0 keeps each subquery a probe for one partition; as a join, it could become a scan of the table.
+A call reads only its broker's partitions and their positions, by index, so one call from every
+broker costs the same in total for any number of brokers. OFFSET 0 keeps each subquery a probe for
+one partition; as a join, it could become a scan of the table.
 """
 
 import asyncio
@@ -83,7 +84,10 @@ _IDLE_S: Final = 60.0
 
 
 class _TopicLags(NamedTuple):
-    """The largest lags in one topic's partitions on a broker, and the number and sum of all. `ends` is a digest of their end offsets."""
+    """The largest lags in one topic's partitions on a broker, and the number and sum of all.
+
+    `ends` is a digest of their end offsets.
+    """
 
     ends: bytes
     largest: Sequence[GroupLag] = ()

@@ -28,8 +28,9 @@ _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms", "retenti
 _REPLACED = (*_VALUES, "topic_id", "retained_from_ms")
 _COLUMNS = ("group_id", "topic", "partition", *_REPLACED)
 _NAMES = ", ".join(f'"{name}"' for name in _COLUMNS)
-# One statement for all rows, because each statement fires the triggers that mark changes.
-# A rebuild that undoes an offset which only rises makes its group repeat records. One that undoes any other makes the group skip some.
+# One statement for all rows, because each statement fires the triggers that mark changes. A rebuild
+# that undoes an offset which only rises makes its group repeat records. One that undoes any other
+# makes the group skip some.
 _COMMIT = DriverStatement(f"""
 WITH stored AS (
   INSERT INTO group_offset AS o ({_NAMES}, awaited_sequence)
@@ -70,7 +71,10 @@ _RESUMED_AT = (
 
 
 class Exposure(Protocol):
-    """Says whether a rebuild could undo a group's position, and waits until none can. `AwaitedManifests` implements it."""
+    """Says whether a rebuild could undo a group's position, and waits until none can.
+
+    `AwaitedManifests` implements it.
+    """
 
     async def is_exposed(self) -> bool:
         """Returns whether the loss of the database's machine could undo the commits so far."""
@@ -107,9 +111,11 @@ class SqlGroupStore:
         *,
         may_wait: bool = True,
     ) -> bool:
-        """A first or a lower offset stays marked until it is secured, so that the repeat of a commit that has not secured it waits too.
+        """A first or a lower offset stays marked until it is secured, so that the repeat of a
+        commit that has not secured it waits too.
 
-        The mark names the manifest that will have the offset. Once that is stored, a repeat succeeds however slow manifests are.
+        The mark names the manifest that will have the offset. Once that is stored, a repeat
+        succeeds however slow manifests are.
         """
         commit, rows = _Commit(group_id, offsets), len(offsets)
         if offsets and await self._commits.write(commit, coordinator, rows=rows) and self._exposure:
@@ -201,7 +207,10 @@ def _named(partitions: Sequence[TopicPartition]) -> ColumnElement[bool]:
 
 
 async def _store_commits(connection: AsyncConnection, commits: Sequence[_Commit]) -> list[bool]:
-    """Returns whether each commit has a first or a lower offset. It writes the rows in a fixed order, to avoid deadlocks."""
+    """Returns whether each commit has a first or a lower offset.
+
+    It writes the rows in a fixed order, to avoid deadlocks.
+    """
     latest = {
         (commit.group_id, value.topic, value.partition): value
         for commit in commits

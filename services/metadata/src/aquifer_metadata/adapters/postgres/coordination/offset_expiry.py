@@ -41,7 +41,8 @@ IS_OF_DELETED_TOPIC: Final = and_(
 )
 """Deleting a topic deletes its offsets, but a commit that was in flight can arrive afterwards."""
 
-# Offsets of a read replica's topics stay, because a topic may return after its source is rebuilt or the pattern is corrected.
+# Offsets of a read replica's topics stay, because a topic may return after its source is rebuilt or
+# the pattern is corrected.
 _IS_LEFT_OVER: Final = IS_OF_DELETED_TOPIC & ~IS_READ_REPLICA
 _IS_UNSTARTED: Final = _OFFSET.retained_from_ms.is_(None)
 _HAS_PENDING: Final = exists().where(
@@ -55,8 +56,8 @@ _HAS_PENDING: Final = exists().where(
 class DueOffsetFinder:
     """Lists the offsets that are due, without scanning all offsets for each call.
 
-    One scan finds the groups and topics whose offsets can become due within an hour. Until then only they, and those with new
-    commits, are read. All brokers share the scan.
+    One scan finds the groups and topics whose offsets can become due within an hour. Until then
+    only they, and those with new commits, are read. All brokers share the scan.
     """
 
     def __init__(self, database: Database) -> None:
@@ -124,7 +125,10 @@ def _due_query(expiry_time_ms: int, retention_ms: int, after: DueOffsets | None)
 
 
 async def expire(connection: AsyncConnection, group_id: str, expiry: OffsetExpiry) -> int:
-    """Deletes a group's expired offsets and returns their number. A concurrent commit wins, because its row is checked again."""
+    """Deletes a group's expired offsets and returns their number.
+
+    A concurrent commit wins, because its row is checked again.
+    """
     is_due = or_(
         _by_default_retention(expiry.expiry_time_ms, expiry.retention_ms),
         _by_own_retention(expiry.expiry_time_ms),
@@ -142,7 +146,9 @@ async def expire(connection: AsyncConnection, group_id: str, expiry: OffsetExpir
 
 
 def _unlocked(group_id: str, condition: ColumnElement[bool]) -> ColumnElement[bool]:
-    """Matches the group's rows that meet a condition and are not locked, so that expiry cannot deadlock with a commit."""
+    """Matches the group's rows that meet a condition and are not locked, so that expiry cannot
+    deadlock with a commit.
+    """
     key = (_OFFSET.topic, _OFFSET.partition)
     of_group = _OFFSET.group_id == group_id
     rows = select(*key).where(of_group, condition).with_for_update(skip_locked=True)

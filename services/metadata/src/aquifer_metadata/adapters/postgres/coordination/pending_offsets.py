@@ -1,4 +1,7 @@
-"""Stages the group offsets of transactions, and commits or drops them with each decision. Each function takes a batch."""
+"""Stages the group offsets of transactions, and commits or drops them with each decision.
+
+Each function takes a batch.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
@@ -19,7 +22,10 @@ _IDS, _COMMITTED, _GROUP_IDS, _METADATA = (
     bindparam(name, type_=ARRAY(ClientText))
     for name in ("ids", "committed", "group_ids", "metadata")
 )
-_CURRENT_VERSION: Final = "(SELECT version FROM transaction_log WHERE transactional_id = id ORDER BY version DESC LIMIT 1)"
+_CURRENT_VERSION: Final = (
+    "(SELECT version FROM transaction_log WHERE transactional_id = id ORDER BY version DESC LIMIT "
+    "1)"
+)
 _LOCK_ONGOING: Final = (
     text(f"""
 SELECT id, producer FROM unnest(:ids) id, LATERAL (
@@ -49,7 +55,8 @@ _STAGED_FIELDS: Final = (
 )
 _COUNT: Final = (
     text(
-        "SELECT transactional_id AS id, count(*) FROM pending_group_offset WHERE transactional_id = ANY (:ids) GROUP BY 1"
+        "SELECT transactional_id AS id, count(*) FROM pending_group_offset WHERE transactional_id "
+        "= ANY (:ids) GROUP BY 1"
     )
     .bindparams(_IDS)
     .columns(id=ClientText)
@@ -62,7 +69,8 @@ ON CONFLICT (group_id, topic, partition) DO UPDATE SET "offset" = excluded."offs
   leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms,
   retention_ms = NULL, topic_id = excluded.topic_id
 """
-# Of two transactions with an offset of one partition, the later offset wins. It returns those of topics that were deleted meanwhile.
+# Of two transactions with an offset of one partition, the later offset wins. It returns those of
+# topics that were deleted meanwhile.
 _RESOLVE: Final = text(f"""
 WITH decided AS (DELETE FROM pending_group_offset WHERE transactional_id = ANY (:ids) RETURNING *),
 pending AS (
@@ -71,7 +79,10 @@ pending AS (
 committed AS ({_COMMIT})
 SELECT CAST(jsonb_agg(pending) AS text) FROM pending WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = pending.topic_id)
 """).bindparams(_IDS, _COMMITTED)
-_LEFT: Final = "WITH pending AS (SELECT * FROM jsonb_populate_recordset(NULL::pending_group_offset, CAST(:left AS jsonb)))"
+_LEFT: Final = (
+    "WITH pending AS (SELECT * FROM jsonb_populate_recordset(NULL::pending_group_offset, "
+    "CAST(:left AS jsonb)))"
+)
 # The second statement covers a topic that has been restored meanwhile.
 _RESOLVE_LEFT: Final = (
     text(f"""{_LEFT}
@@ -99,7 +110,9 @@ class Staging(NamedTuple):
 async def stage(
     connection: AsyncConnection, stagings: Sequence[Staging]
 ) -> list[bool | InvalidRequestError]:
-    """Stores the offsets of the producers whose transactions are ongoing and take offsets, and returns which those are."""
+    """Stores the offsets of the producers whose transactions are ongoing and take offsets, and
+    returns which those are.
+    """
     ids = sorted({each.transactional_id for each in stagings})
     locked = await connection.execute(_LOCK_ONGOING, {"ids": ids})
     ongoing = {(row.id, ProducerIdentity(*row.producer)) for row in locked}
@@ -132,7 +145,10 @@ def _within_limit(count: int) -> bool | InvalidRequestError:
 
 
 async def resolve(connection: AsyncConnection, decisions: Mapping[str, bool]) -> None:
-    """Commits or drops the pending offsets of transactional ids. Call it after the statement that has locked their rows."""
+    """Commits or drops the pending offsets of transactional ids.
+
+    Call it after the statement that has locked their rows.
+    """
     committed = [key for key, is_commit in decisions.items() if is_commit]
     if left := await connection.scalar(_RESOLVE, {"ids": list(decisions), "committed": committed}):
         for statement in _RESOLVE_LEFT:

@@ -16,7 +16,8 @@ class SqlProducerIdStore:
 
     async def allocate_producer_ids(self, count: int) -> int:
         block = producer_id_block.c
-        # Logs remember producer ids. With the clock as a floor, a new or rolled back database does not issue them again.
+        # Logs remember producer ids. With the clock as a floor, a new or rolled back database does
+        # not issue them again.
         micros = cast(func.extract("epoch", func.now()) * 1_000_000, BigInteger)
         statement = (
             update(producer_id_block)

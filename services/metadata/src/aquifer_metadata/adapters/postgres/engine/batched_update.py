@@ -27,10 +27,12 @@ WHERE {key} AND ({condition}) RETURNING batch.number
 def update_of_rows(
     table: Table, *, condition: str = "true", keep: Collection[str] = (), counter: str = ""
 ) -> TextClause:
-    """Replaces rows by primary key with those in the JSON array `:rows`, except for the columns to `keep`.
+    """Replaces rows by primary key with those in the JSON array `:rows`, except for the columns to
+    `keep`.
 
-    `condition` is SQL that compares the rows `stored` and `given`. `counter` is a column of the primary key that changes, and that
-    only `condition` compares. Returns the positions of the replaced rows, from 1.
+    `condition` is SQL that compares the rows `stored` and `given`. `counter` is a column of the
+    primary key that changes, and that only `condition` compares. Returns the positions of the
+    replaced rows, from 1.
     """
     equals = '"{0}" = given."{0}"'.format
     key = [column.name for column in table.primary_key if column.name != counter]

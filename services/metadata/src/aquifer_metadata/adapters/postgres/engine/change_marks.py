@@ -1,8 +1,10 @@
 """Tells what has changed since an earlier snapshot of the database.
 
-Triggers add a row to `change_mark` for each thing that a transaction changes, under the transaction's id. Writers therefore never
-wait for each other. A cursor is a PostgreSQL snapshot, and the changes since then are the marks of the transactions that it did not
-see, in whatever order those committed. A cursor of another server run, database or rebuild is void, and its holder reads everything.
+Triggers add a row to `change_mark` for each thing that a transaction changes, under the
+transaction's id. Writers therefore never wait for each other. A cursor is a PostgreSQL snapshot,
+and the changes since then are the marks of the transactions that it did not see, in whatever order
+those committed. A cursor of another server run, database or rebuild is void, and its holder reads
+everything.
 """
 
 import re

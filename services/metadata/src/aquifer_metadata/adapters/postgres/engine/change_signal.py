@@ -87,7 +87,9 @@ class ChangeSignal:
         self._followers.append(follower)
 
     async def poll_with(self, loop: SupervisedLoop) -> None:
-        """Runs the polling loop until this signal is closed, and wakes it whenever notifications were lost. Idempotent."""
+        """Runs the polling loop until this signal is closed, and wakes it whenever notifications
+        were lost. Idempotent.
+        """
         if self._poll is None:
             self._poll = loop
             await self._stack.enter_async_context(loop)

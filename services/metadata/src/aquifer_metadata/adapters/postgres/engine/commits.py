@@ -1,7 +1,7 @@
 """Shields commits from cancellation.
 
-A commit that waits for a synchronous standby is invisible to other sessions. Cancelling it ends the wait but not the commit, which is
-then visible although a failover would lose it.
+A commit that waits for a synchronous standby is invisible to other sessions. Cancelling it ends the
+wait but not the commit, which is then visible although a failover would lose it.
 """
 
 import asyncio
@@ -32,7 +32,8 @@ SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() A
 class Commits:
     """Finishes the commits whose callers were cancelled.
 
-    Each keeps its place in the pool while PostgreSQL waits for a standby, which bounds the sessions that a long outage leaves waiting.
+    Each keeps its place in the pool while PostgreSQL waits for a standby, which bounds the sessions
+    that a long outage leaves waiting.
 
     Attributes:
         waits: How long commits take.
@@ -48,7 +49,9 @@ class Commits:
     async def run[T](
         self, commit: Awaitable[T], connection: AsyncConnection, release: AsyncExitStack
     ) -> T:
-        """Awaits a commit. If the caller is cancelled, takes over `release`, which returns the connection to the pool."""
+        """Awaits a commit. If the caller is cancelled, takes over `release`, which returns the
+        connection to the pool.
+        """
 
         async def committed() -> T:
             began_s = time.monotonic()
@@ -87,7 +90,10 @@ class Commits:
                 await asyncio.gather(running, return_exceptions=True)
 
     async def _waits_for_standby(self) -> bool:
-        """Whether any commit waits for a standby. Uses its own connection, because waiting commits may hold the whole pool."""
+        """Whether any commit waits for a standby.
+
+        Uses its own connection, because waiting commits may hold the whole pool.
+        """
         with suppress(psycopg.Error, TimeoutError):
             async with asyncio.timeout(_ASK_S), await self._connector.connect() as own:
                 return await (await own.execute(_WAITING_FOR_STANDBY)).fetchone() == (True,)

@@ -72,7 +72,9 @@ _BUSY = frozenset({"55P03", "57014"})
 _READ_ONLY = "25006"
 """read_only_sql_transaction: the server is a standby."""
 _UNSTORABLE = frozenset({"22021", "22P05", "54000"})
-"""character_not_in_repertoire, untranslatable_character: NUL in a text or in JSON. program_limit_exceeded: a key of kilobytes."""
+"""character_not_in_repertoire, untranslatable_character: NUL in a text or in JSON.
+program_limit_exceeded: a key of kilobytes.
+"""
 _SCHEMA = frozenset({"42P01", "42703"})
 """undefined_table, undefined_column."""
 _BACKOFF: Final = Backoff.between(0.04, 5.0, jitter=0.8)
@@ -137,7 +139,9 @@ class _Seen:
 
     connections_opened: int = 0
     server_run: str | None = None
-    """The server that the newest connection or pooled transaction has reached. Connections to any other are discarded."""
+    """The server that the newest connection or pooled transaction has reached. Connections to any
+    other are discarded.
+    """
     answers: int = 0
     former_answers: int = 0
     """The value of `answers` when `server_run` last changed."""
@@ -165,7 +169,8 @@ class Database(AbstractAsyncContextManager["Database"]):
     """A pool of tested connections, with transactions that are retried where that is safe.
 
     Attributes:
-        reserved: The same database for short statements that a lease depends on. They do not queue behind others for a connection.
+        reserved: The same database for short statements that a lease depends on. They do not queue
+            behind others for a connection.
 
     Raises from `read`, `snapshot` and `write`:
         RemoteStorageUnavailableError: PostgreSQL does not respond (DATABASE_UNAVAILABLE).
@@ -309,7 +314,10 @@ class Database(AbstractAsyncContextManager["Database"]):
         return await self._run(work, transaction=_WRITE)
 
     async def write_contended[T](self, work: Work[T]) -> T:
-        """Runs a transaction that locks a much-used row. Callers queue without a connection, so a burst cannot exhaust the pool."""
+        """Runs a transaction that locks a much-used row.
+
+        Callers queue without a connection, so a burst cannot exhaust the pool.
+        """
         async with AsyncExitStack() as slot:
             try:
                 async with asyncio.timeout(
@@ -419,7 +427,11 @@ class Database(AbstractAsyncContextManager["Database"]):
             raise self._unavailable(f"the database cannot be reached: {error}") from error
 
     async def _begin(self, connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:
-        """Prepares a transaction. Behind a pooler even one statement needs one, which carries the timeouts and asks its server."""
+        """Prepares a transaction.
+
+        Behind a pooler even one statement needs one, which carries the timeouts and asks its
+        server.
+        """
         await _make_transactional(connection, transaction)
         if is_pooled(connection):
             self._seen.is_pooled = True
@@ -428,7 +440,9 @@ class Database(AbstractAsyncContextManager["Database"]):
             self._seen.reach(server_run_of(connection.info))
 
     async def _unless_replaced[T](self, work: Work[T], connection: AsyncConnection) -> T:
-        """Runs work, and drops its result or its verdict if the server has turned out to be a former primary meanwhile."""
+        """Runs work, and drops its result or its verdict if the server has turned out to be a
+        former primary meanwhile.
+        """
         try:
             result = await work(connection)
         except AquiferError:
@@ -488,7 +502,8 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     async def _release(self, connection: AsyncConnection, changes_before: int) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
-        # With reserved connections, callers wait on a semaphore and not in the pool, so a kept connection cannot block them.
+        # With reserved connections, callers wait on a semaphore and not in the pool, so a kept
+        # connection cannot block them.
         may_keep = self._share is not None and not (self._lifetime.is_over or self._seen.is_pooled)
         if not (may_keep and changes_before == self._seen.changes and self._kept.keep(connection)):
             await shielded(self._start_release(connection))
@@ -507,7 +522,11 @@ class Database(AbstractAsyncContextManager["Database"]):
             )
         if state in _SCHEMA:
             return PreconditionError(
-                f"the database schema does not fit this service: {describe(error.orig)}; if the database was lost or emptied, restart this service and follow docs/operate/recovery.md",
+                (
+                    f"the database schema does not fit this service: {describe(error.orig)}; if "
+                    "the database was lost or emptied, restart this service and follow "
+                    "docs/operate/recovery.md"
+                ),
                 reason=ErrorReason.SCHEMA_MISMATCH,
             )
         if state in _UNSTORABLE or (state is None and isinstance(error, DataError)):
@@ -534,7 +553,10 @@ class Database(AbstractAsyncContextManager["Database"]):
 
 
 async def _close(connection: AsyncConnection, lifetime: _Lifetime) -> None:
-    """Returns a connection to the pool, unless that is closed. One left in pipeline mode is discarded, because its queries would seem to find no rows."""
+    """Returns a connection to the pool, unless that is closed.
+
+    One left in pipeline mode is discarded, because its queries would seem to find no rows.
+    """
     assert connection.sync_connection is not None
     if not connection.invalidated:
         driver: Any = connection.sync_connection.connection.driver_connection

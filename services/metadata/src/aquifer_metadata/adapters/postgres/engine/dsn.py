@@ -26,9 +26,11 @@ _KEEPALIVE: Final = {
 
 
 def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
-    """Returns the DSN's parameters, plus defaults for those that neither it nor a `PG*` variable sets.
+    """Returns the DSN's parameters, plus defaults for those that neither it nor a `PG*` variable
+    sets.
 
-    A server beyond loopback must use TLS unless an `sslmode` is named. libpq's own default, `prefer`, silently does without.
+    A server beyond loopback must use TLS unless an `sslmode` is named. libpq's own default,
+    `prefer`, silently does without.
 
     Raises:
         InvalidConfigurationError: the DSN is malformed. The message never quotes it.

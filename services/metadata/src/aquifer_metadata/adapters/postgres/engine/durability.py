@@ -1,9 +1,11 @@
 """Knows whether commits survive the loss of PostgreSQL's machine.
 
-A commit returns without a standby whenever `synchronous_standby_names` is empty, and Patroni empties it and fills it again as standbys
-come and go. The setting's present value therefore says nothing about a past commit, and most roles cannot see how far a standby has got.
-So the service makes one commit under a synchronous configuration, which takes all earlier ones to the standby too. That proof holds
-for all later commits until the server reloads its configuration, restarts or is replaced, each of which every role can see.
+A commit returns without a standby whenever `synchronous_standby_names` is empty, and Patroni
+empties it and fills it again as standbys come and go. The setting's present value therefore says
+nothing about a past commit, and most roles cannot see how far a standby has got. So the service
+makes one commit under a synchronous configuration, which takes all earlier ones to the standby too.
+That proof holds for all later commits until the server reloads its configuration, restarts or is
+replaced, each of which every role can see.
 """
 
 from collections.abc import Sequence
@@ -41,8 +43,9 @@ SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'checkpointer'
   AND coalesce(wait_event, '') NOT IN ('CheckpointerMain', 'CheckpointWriteDelay'))
 """)
 _MAX_CALLERS: Final = 4096
-# A crash resets the statistics, but does not restart the postmaster. pg_basebackup confirms nothing. Only roles with pg_read_all_stats
-# see LSNs, so others know a WAL archiver only by its name.
+# A crash resets the statistics, but does not restart the postmaster. pg_basebackup confirms
+# nothing. Only roles with pg_read_all_stats see LSNs, so others know a WAL archiver only by its
+# name.
 _OBSERVE: Final = DriverStatement("""
 SELECT concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()), pg_conf_load_time(), statement_timestamp(),
   current_setting('fsync') = 'on', current_setting('synchronous_standby_names'),
@@ -79,7 +82,10 @@ class _Observation:
 
 
 class Durability:
-    """Tells whether commits are known to survive the loss of the database's machine. Its owner calls `poll` every `POLL_INTERVAL_S`."""
+    """Tells whether commits are known to survive the loss of the database's machine.
+
+    Its owner calls `poll` every `POLL_INTERVAL_S`.
+    """
 
     def __init__(self, database: Database, *, is_stated: bool) -> None:
         """With `is_stated`, the operator has stated that they do."""
@@ -98,7 +104,8 @@ class Durability:
         return Basis.NEITHER if self._proof is None else Basis.STANDBY
 
     async def protects_commits(self) -> bool:
-        """Returns whether every commit that returned before this call is known to survive; False after any error of the database.
+        """Returns whether every commit that returned before this call is known to survive; False
+        after any error of the database.
 
         It costs a statement only while the basis is a standby, and concurrent callers share one.
         """

@@ -18,7 +18,9 @@ _BY_STATE: Final = {
 }
 # libpq reports no SQLSTATE for a failed login.
 _BY_LOGIN_TEXT: Final = {
-    "server does not support SSL": "turn on TLS in PostgreSQL, or add sslmode=disable to the DSN if you trust the network",
+    "server does not support SSL": (
+        "turn on TLS in PostgreSQL, or add sslmode=disable to the DSN if you trust the network"
+    ),
     "authentication failed": "check the user in the DSN, and the password or the IAM policy",
     "is not permitted to log in": "ALTER ROLE <role> LOGIN",
     "no password supplied": "put the password in the DSN, PGPASSWORD or AQUIFER_METADATA_DATABASE__PASSWORD_FILE",

@@ -49,8 +49,9 @@ class _Gap(NamedTuple):
 class HistoryTail:
     """Follows the history by sequence number.
 
-    Transactions commit in another order than they take their numbers, so skipped numbers are asked for again, for longer than
-    a transaction can last. The newest entry is read again too, and is gone if the database was replaced.
+    Transactions commit in another order than they take their numbers, so skipped numbers are asked
+    for again, for longer than a transaction can last. The newest entry is read again too, and is
+    gone if the database was replaced.
     """
 
     def __init__(self, database: Database) -> None:

@@ -19,9 +19,11 @@ _CHANGES_SEEN = "aquifer_changes_seen"
 
 
 def ping_idle_connections(engine: Engine) -> None:
-    """Makes the pool ping connections that have been idle for a second, or unused since another one broke or was opened.
+    """Makes the pool ping connections that have been idle for a second, or unused since another one
+    broke or was opened.
 
-    Connections usually break together, and a single-statement write cannot be repeated on another one.
+    Connections usually break together, and a single-statement write cannot be repeated on another
+    one.
     """
     changes = 0
 

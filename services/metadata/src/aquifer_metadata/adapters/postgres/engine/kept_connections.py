@@ -16,7 +16,10 @@ _KEPT_S: Final = 0.2
 
 
 class KeptConnections:
-    """The connections that have just run a `DriverStatement`. Every caller must try `take` before it waits for the pool."""
+    """The connections that have just run a `DriverStatement`.
+
+    Every caller must try `take` before it waits for the pool.
+    """
 
     def __init__(self, give_back: Callable[[AsyncConnection], object]) -> None:
         """`give_back` starts to return a connection to the pool."""
@@ -32,7 +35,10 @@ class KeptConnections:
         return connection
 
     def keep(self, connection: AsyncConnection) -> bool:
-        """Keeps a connection in autocommit mode for a moment. Returns False if it has state that only the pool resets."""
+        """Keeps a connection in autocommit mode for a moment.
+
+        Returns False if it has state that only the pool resets.
+        """
         used = connection.sync_connection
         if used is None or used.invalidated or used.in_transaction():
             return False

@@ -57,7 +57,9 @@ class PasswordFile(Login):
 
 
 class RdsIamTokens(Login):
-    """Tokens for the IAM authentication of Amazon RDS and Aurora, signed locally with the credentials that the AWS SDK finds."""
+    """Tokens for the IAM authentication of Amazon RDS and Aurora, signed locally with the
+    credentials that the AWS SDK finds.
+    """
 
     def __init__(self, region: str, parameters: Mapping[str, Any]) -> None:
         """Raises `InvalidConfigurationError` if botocore is missing, or the DSN lacks what a token names."""

@@ -1,7 +1,7 @@
 """Connects to the primary among the hosts of a DSN and the addresses of their names.
 
-Each server is asked itself. libpq's `target_session_attrs` believes what is announced at login, and PgBouncer keeps announcing
-what its first server connection said.
+Each server is asked itself. libpq's `target_session_attrs` believes what is announced at login, and
+PgBouncer keeps announcing what its first server connection said.
 """
 
 import asyncio
@@ -31,7 +31,9 @@ NOT_PRIMARY: Final = "the server is a standby or read-only"
 LOGIN_TRIAL_S: Final = 60.0
 
 _REFUSAL_HOLDS_S: Final = 0.5
-"""For this long after a refused login, further attempts fail without asking the server, which logs each and may lock the role."""
+"""For this long after a refused login, further attempts fail without asking the server, which logs
+each and may lock the role.
+"""
 _FAILED: Final = FailedAddresses(remember_s=24 * 3600.0)
 
 
@@ -54,7 +56,10 @@ class Connector:
         return self._refusal
 
     async def try_login(self) -> None:
-        """Brings `login_refusal` up to date. Call it every `LOGIN_TRIAL_S`, because open connections outlive a changed password."""
+        """Brings `login_refusal` up to date.
+
+        Call it every `LOGIN_TRIAL_S`, because open connections outlive a changed password.
+        """
         with suppress(psycopg.OperationalError):
             await (await self.connect()).close()
 
@@ -86,7 +91,8 @@ class Connector:
                 with _FAILED.attempt(address):
                     return await self._connect_to(attempts[address])
             except asyncio.CancelledError as cancelled:
-                # Frames in a traceback would keep the socket open, and the server waiting for a response, until they are collected.
+                # Frames in a traceback would keep the socket open, and the server waiting for a
+                # response, until they are collected.
                 raise cancelled.with_traceback(None) from None
             except psycopg.OperationalError as error:
                 if len(attempts) == 1:

@@ -1,7 +1,8 @@
 """Applies timeouts and the search path to a connection, directly or through a transaction pooler.
 
-A transaction pooler rejects startup options and may run each transaction on a different server connection. Behind one, nothing may
-outlive a transaction: no setting, prepared statement, advisory lock or LISTEN.
+A transaction pooler rejects startup options and may run each transaction on a different server
+connection. Behind one, nothing may outlive a transaction: no setting, prepared statement, advisory
+lock or LISTEN.
 """
 
 import json
@@ -34,7 +35,9 @@ _KEEPALIVE: Final = {
     "tcp_keepalives_count": PROBES,
     "tcp_user_timeout": SILENCE_MS,
 }
-"""With these, the server ends the sessions of a vanished replica and releases their locks. Its own default is two hours."""
+"""With these, the server ends the sessions of a vanished replica and releases their locks. Its own
+default is two hours.
+"""
 _SET_LOCAL: Final = "aquifer_set_local"
 _SERVER_RUN: Final = "aquifer_server_run"
 _READ_ONLY_AT_START: Final = "aquifer_read_only_at_start"
@@ -114,7 +117,9 @@ async def _connect(
 
 
 async def probe_from_server(connection: psycopg.AsyncConnection[Any]) -> None:
-    """Makes the server end a session outside the pool once this host is silent, unless the DSN's `options` set the limits."""
+    """Makes the server end a session outside the pool once this host is silent, unless the DSN's
+    `options` set the limits.
+    """
     await connection.execute(
         "SELECT set_config(name, value, false) FROM pg_settings"
         " JOIN json_each_text(%s::json) ON key = name WHERE source <> 'client'",
@@ -136,7 +141,10 @@ def is_pooled(connection: Connection | AsyncConnection) -> bool:
 
 
 def apply_local_settings(connection: Connection) -> bool:
-    """Applies a pooled connection's server settings to the current transaction. Returns whether that runs on a primary."""
+    """Applies a pooled connection's server settings to the current transaction.
+
+    Returns whether that runs on a primary.
+    """
     connection.info[_SERVER_RUN], is_primary, *_ = connection.exec_driver_sql(
         connection.info[_SET_LOCAL], execution_options={"no_parameters": True}
     ).one()
@@ -144,13 +152,19 @@ def apply_local_settings(connection: Connection) -> bool:
 
 
 def server_run_of(info: Mapping[str, Any]) -> str | None:
-    """Returns the `SERVER_RUN` that a connection with this `info` reaches. Behind a transaction pooler, it is that of the last transaction."""
+    """Returns the `SERVER_RUN` that a connection with this `info` reaches.
+
+    Behind a transaction pooler, it is that of the last transaction.
+    """
     server_run: str | None = info.get(_SERVER_RUN)
     return server_run
 
 
 def has_turned_read_only(connection: AsyncConnection) -> bool:
-    """Returns whether the server of a direct connection has announced that. It does so with a response, so this costs nothing."""
+    """Returns whether the server of a direct connection has announced that.
+
+    It does so with a response, so this costs nothing.
+    """
     assert connection.sync_connection is not None
     driver: Any = connection.sync_connection.connection.driver_connection
     return bool(driver.info.parameter_status(_READ_ONLY) != connection.info[_READ_ONLY_AT_START])
@@ -174,7 +188,10 @@ async def _settings(
 
 
 async def _first_release_schema(connector: Connector) -> str | None:
-    """Returns the schema that has this DSN's tables, if it ignores the DSN's `options`. Stored by 0.1.0: such tables."""
+    """Returns the schema that has this DSN's tables, if it ignores the DSN's `options`.
+
+    Stored by 0.1.0: such tables.
+    """
     try:
         connection = await connector.connect(options="")
     except psycopg.OperationalError as error:

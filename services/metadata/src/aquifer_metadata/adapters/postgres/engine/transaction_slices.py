@@ -12,10 +12,11 @@ _PING: Final = text("SELECT 1")
 
 
 class TransactionSlices(TimeSlices):
-    """Time slices for work between two statements of a transaction, which also show PostgreSQL that the process is alive.
+    """Time slices for work between two statements of a transaction, which also show PostgreSQL that
+    the process is alive.
 
-    PostgreSQL ends an idle transaction, to free the locks of a process that has stalled. One that is
-    merely short of CPU would otherwise begin the same work again and again.
+    PostgreSQL ends an idle transaction, to free the locks of a process that has stalled. One that
+    is merely short of CPU would otherwise begin the same work again and again.
     """
 
     def __init__(self, connection: AsyncConnection) -> None:

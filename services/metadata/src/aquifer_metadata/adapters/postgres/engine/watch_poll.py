@@ -50,8 +50,9 @@ class _Watched:
 class WatchPoll:
     """Polls the end of the history, and wakes the watches of the partitions that changed.
 
-    Only where that is unknown, as at the start or after an outage, does it compare the watched partitions, a thousand per statement.
-    Starts with the first watch and stops with the signal; runs no queries without watchers.
+    Only where that is unknown, as at the start or after an outage, does it compare the watched
+    partitions, a thousand per statement. Starts with the first watch and stops with the signal;
+    runs no queries without watchers.
     """
 
     def __init__(self, database: Database, signal: ChangeSignal, *, poll_s: float) -> None:
@@ -89,7 +90,10 @@ class WatchPoll:
         await self._signal.poll_with(self._loop)
 
     async def check(self) -> None:
-        """Raises the database's error if changes go unnoticed, because it cannot be reached. Runs no query while polls succeed."""
+        """Raises the database's error if changes go unnoticed, because it cannot be reached.
+
+        Runs no query while polls succeed.
+        """
         if self._is_failing:
             await self._database.ping()
 

@@ -1,4 +1,7 @@
-"""Finds out which batch coordinators are running, and whether one ever has. Every lease claim records its caller, even a standby."""
+"""Finds out which batch coordinators are running, and whether one ever has.
+
+Every lease claim records its caller, even a standby.
+"""
 
 from typing import Final
 

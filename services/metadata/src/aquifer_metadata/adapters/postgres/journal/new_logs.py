@@ -1,4 +1,7 @@
-"""Starts the logs of new partitions. A coordinator never starts one itself, so a lost log cannot begin again at offset 0."""
+"""Starts the logs of new partitions.
+
+A coordinator never starts one itself, so a lost log cannot begin again at offset 0.
+"""
 
 import uuid
 from collections.abc import Sequence
@@ -68,10 +71,13 @@ async def start_logs(
     partitions: Sequence[tuple[uuid.UUID, int]],
     shards: Sequence[int] = (),
 ) -> None:
-    """Starts the logs of coordinated partitions, given as topic id and number. Call it in the transaction that creates them.
+    """Starts the logs of coordinated partitions, given as topic id and number.
 
-    A log that exists stays as it is, and its partition takes its shard. A new one is in its shard among `shards`, by default
-    its partition's, and continues after the remote segments and deleted records.
+    Call it in the transaction that creates them.
+
+    A log that exists stays as it is, and its partition takes its shard. A new one is in its shard
+    among `shards`, by default its partition's, and continues after the remote segments and deleted
+    records.
     """
     if not partitions:
         return

@@ -1,7 +1,8 @@
 """The SQL for a log's stored producers, which are a snapshot and the changes since.
 
-Without changes the snapshot is `coordinated_log.producers`. The first change moves it to `coordinated_producers`, and
-leaves a stub. Whoever writes a whole snapshot overwrites the stub, and so voids those rows without having to know of them.
+Without changes the snapshot is `coordinated_log.producers`. The first change moves it to
+`coordinated_producers`, and leaves a stub. Whoever writes a whole snapshot overwrites the stub, and
+so voids those rows without having to know of them.
 """
 
 from collections.abc import Sequence
@@ -55,7 +56,10 @@ WHERE shard = %(shard)s RETURNING NULL"""
 
 
 def snapshot_from(parts: Sequence[bytes]) -> bytes:
-    """Joins the result of `PARTS`. Damage gives an invalid snapshot, so that the reader refuses this log and no other."""
+    """Joins the result of `PARTS`.
+
+    Damage gives an invalid snapshot, so that the reader refuses this log and no other.
+    """
     if len(parts) == 1:
         return parts[0]
     try:

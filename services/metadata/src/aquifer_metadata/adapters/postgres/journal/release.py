@@ -1,4 +1,6 @@
-"""Deletes journal data that checkpoints leave behind: that of deleted topics, and chunks kept while expiration was paused."""
+"""Deletes journal data that checkpoints leave behind: that of deleted topics, and chunks kept while
+expiration was paused.
+"""
 
 import uuid
 from collections.abc import Collection
@@ -29,7 +31,10 @@ WHERE x.end_offset <= l.released_offset AND NOT {KEEPS_WAL_FILES}"""
 
 
 def _delete_some(table: str, condition: str) -> str:
-    """Builds a statement that deletes a batch of rows. It skips rows that a checkpoint has locked, so the two cannot deadlock."""
+    """Builds a statement that deletes a batch of rows.
+
+    It skips rows that a checkpoint has locked, so the two cannot deadlock.
+    """
     return f"""
 DELETE FROM {table} WHERE ctid = ANY (ARRAY(
   SELECT x.ctid FROM {table} x {condition} AND NOT {DELETION_SUSPENDED} AND {{topics}}
@@ -98,7 +103,10 @@ class LogRelease:
 
 
 async def release_logs(database: Database, topic_ids: Collection[uuid.UUID] | None = None) -> None:
-    """Deletes the needless logs and chunks of some or all topics, in short transactions. Safe on several replicas at once."""
+    """Deletes the needless logs and chunks of some or all topics, in short transactions.
+
+    Safe on several replicas at once.
+    """
     if not await database.scalar(_HAS_JOURNAL):
         return
     values = {"topic_ids": list(topic_ids or ())}
@@ -123,9 +131,11 @@ async def release_unknown_topic(connection: AsyncConnection, topic_id: uuid.UUID
 
 
 async def keep_leader_epochs(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
-    """Saves the leader epochs of coordinated partitions. Call it after marking their topics for deletion, before the rows are deleted.
+    """Saves the leader epochs of coordinated partitions.
 
-    A restored topic continues above these epochs. The journal ignores a leader whose epoch is below one that it
-    has recorded, and no manager may have heard of that one.
+    Call it after marking their topics for deletion, before the rows are deleted.
+
+    A restored topic continues above these epochs. The journal ignores a leader whose epoch is below
+    one that it has recorded, and no manager may have heard of that one.
     """
     await connection.execute(_KEEP_LEADER_EPOCHS, {"topic_ids": list(topic_ids)})

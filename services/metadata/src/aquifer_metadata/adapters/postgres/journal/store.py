@@ -57,7 +57,8 @@ _CHECKPOINTS: Final = 0x4A524E4C
 _STATEMENT_BYTES: Final = 8 << 20
 # Encoding the rows of a statement holds up the service's other requests.
 _ROWS_PER_STATEMENT: Final = 4_000
-# A new epoch starts a checkpoint in every shard. Together they would take all connections, and hold up claims until leases end.
+# A new epoch starts a checkpoint in every shard. Together they would take all connections, and hold
+# up claims until leases end.
 _MAX_CHECKPOINTS: Final = 2
 # The first change of a log also moves its snapshot, which may have megabytes.
 _AMENDED_PER_STATEMENT: Final = 100
@@ -72,15 +73,17 @@ _IS_CLAIMED: Final = f"""(owner = %(owner)s
   OR (lease_expires_at <= clock_timestamp() AND coalesce(shard = ANY (CAST(%(wanted)s AS int[])), shard = {FIRST_SHARD})))"""
 _REPORT: Final = "CAST(%(reports)s AS jsonb) -> CAST(shard AS text)"
 _UNREACHABLE: Final = "brokers cannot reach it"
-# The votes of most brokers decide, and so do those of all that have not withdrawn. If all have, the lowest id breaks the tie.
+# The votes of most brokers decide, and so do those of all that have not withdrawn. If all have, the
+# lowest id breaks the tie.
 _VERDICT: Final = f"""
 SELECT coalesce(2 * count(*) FILTER (WHERE misses) > count(*) OR coalesce(
   bool_and(misses) FILTER (WHERE '{topology.WITHDRAWN_FEATURE}' <> ALL (features)),
   (array_agg(misses ORDER BY broker_id))[1]), false) AS is_unreachable
 FROM broker, LATERAL (SELECT CAST(%(vote)s AS text) = ANY (features) AS misses) vote
 WHERE alive AND '{topology.COORDINATED_FEATURE}' = ANY (features)"""
-# An unreachable owner keeps its leases until it releases them, because only it knows whether it was merely too busy to answer.
-# One statement, because rounds wait while their shard's row is locked. The table `coordinator` has the standbys too.
+# An unreachable owner keeps its leases until it releases them, because only it knows whether it was
+# merely too busy to answer. One statement, because rounds wait while their shard's row is locked.
+# The table `coordinator` has the standbys too.
 _CLAIM: Final = DriverStatement(
     f"""
 WITH {_CURRENT_SHARDS},
@@ -108,7 +111,8 @@ RETURNING shard
 """,
     replan_runs=REPLAN_RUNS,
 )
-# Publishes a standby's address. A standby claims the shard as soon as a broker asks it, instead of at its next interval.
+# Publishes a standby's address. A standby claims the shard as soon as a broker asks it, instead of
+# at its next interval.
 _RELEASE: Final = text("""
 UPDATE journal_shard s SET owner = '', problem = '', lease_expires_at = to_timestamp(0), address = coalesce((
   SELECT address FROM coordinator c WHERE c.address <> s.address AND seen_at > now() - interval '3 seconds'
@@ -126,14 +130,18 @@ SELECT cluster_id, wal_epoch, wal_floor, (
   head_sequence, head_hash, checkpoint_sequence, floor, problem, load, batches_per_s
 FROM cluster LEFT JOIN shards ON true ORDER BY shard
 """)
-# A rebuild holds the lease without an address, until it has set the head. It may leave out a shard of an earlier generation.
+# A rebuild holds the lease without an address, until it has set the head. It may leave out a shard
+# of an earlier generation.
 _IS_BEHIND: Final = text(f"""
 SELECT CASE WHEN shard = :shard THEN head_sequence ELSE 0 END FROM journal_shard
 WHERE (address <> '' OR lease_expires_at <= clock_timestamp()) AND (
   (shard = :shard AND head_sequence < :sequence) OR (
     shard = {FIRST_SHARD} AND head_sequence < :missing_below AND NOT EXISTS (SELECT FROM journal_shard WHERE shard = :shard)))
 """)
-_OWNED: Final = "shard = %(shard)s AND head_sequence = %(sequence)s AND term = %(term)s AND lease_expires_at > clock_timestamp()"
+_OWNED: Final = (
+    "shard = %(shard)s AND head_sequence = %(sequence)s AND term = %(term)s AND lease_expires_at "
+    "> clock_timestamp()"
+)
 _ADD_ROUND: Final = f"""moved AS (
   UPDATE journal_shard SET head_sequence = head_sequence + 1, head_hash = %(hash)s
   WHERE {_OWNED} AND head_hash = %(previous)s AND {{}} RETURNING shard, head_sequence),
@@ -249,7 +257,8 @@ class SqlJournalStore:
         if shards is None and len((await self._reserved.read(describe_shards)).shards) > 1:
             # It would know neither rule J8 nor the part of J4 that spans shards.
             raise InvalidConfigurationError(
-                f"the coordinator at {address} has not said which shards it wants, although the journal has several; set `shards` in its claim"
+                f"the coordinator at {address} has not said which shards it wants, although the "
+                "journal has several; set `shards` in its claim"
             )
         reports = shards.reports if shards else {}
         values = {

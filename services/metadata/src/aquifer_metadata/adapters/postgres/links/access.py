@@ -31,7 +31,10 @@ async def copy_access(
     quotas: Mapping[QuotaKey, float] | None,
     is_covered: Callable[[Acl], bool] = lambda _: True,
 ) -> pb.CopyAccessResponse:
-    """Follows the source's ACLs and quotas, and returns what has changed. None leaves them as they are, and only covered ACLs are removed."""
+    """Follows the source's ACLs and quotas, and returns what has changed.
+
+    None leaves them as they are, and only covered ACLs are removed.
+    """
     of_source = [stored, *await _siblings(connection, stored)]
     linked = await rows.list_topics(connection)
     copying = {

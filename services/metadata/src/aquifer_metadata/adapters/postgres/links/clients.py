@@ -30,7 +30,9 @@ from aquifer_metadata.adapters.postgres.tables import (
 )
 
 _COPIED: Final = -1
-"""The commit time of an offset that a link has stored before the promotion. Such an offset follows the source backwards too."""
+"""The commit time of an offset that a link has stored before the promotion. Such an offset follows
+the source backwards too.
+"""
 _FIELDS: Final = ("group_id", "topic_id", "partition", "offset", "leader_epoch", "metadata")
 # A topic has logs in the journal from its seal on, and the source then has no say in its offsets.
 _GIVEN: Final = f"""
@@ -64,8 +66,9 @@ _REMOVE: Final = text(f"""
 DELETE FROM group_offset o USING {_GIVEN}
 WHERE (o.group_id, o.topic, o.partition, o.commit_timestamp_ms) = (n.group_id, t.name, n.partition, {_COPIED})
 """).bindparams(*_ARRAYS)
-# A broker that delivers records has claimed the row with a token. The group's start offset is then this cluster's own.
-# As in Kafka, a row without a start offset leaves that to `share.auto.offset.reset`, and a partition without a row starts at 0.
+# A broker that delivers records has claimed the row with a token. The group's start offset is then
+# this cluster's own. As in Kafka, a row without a start offset leaves that to
+# `share.auto.offset.reset`, and a partition without a row starts at 0.
 _FOLLOW_SHARES: Final = text(f"""
 WITH given AS (SELECT n.* FROM {_GIVEN}),
 created AS (
@@ -178,7 +181,9 @@ async def share_page(
 async def read_settings(
     connection: AsyncConnection, request: pb.ReadClientSettingsRequest
 ) -> pb.ReadClientSettingsResponse:
-    """Reads the settings of the live brokers, the configs of some groups, and which topics of a link nobody may write to."""
+    """Reads the settings of the live brokers, the configs of some groups, and which topics of a
+    link nobody may write to.
+    """
     query = select(broker.c.broker_id, broker.c.topic_defaults).where(broker.c.alive)
     files = {
         str(row.broker_id): row.topic_defaults or {} for row in await connection.execute(query)
@@ -203,7 +208,9 @@ async def read_settings(
 
 
 async def adopt_offsets(connection: AsyncConnection, topic_id: uuid.UUID) -> None:
-    """Treats the copied offsets of a topic that is being promoted as committed now, so that their retention starts anew."""
+    """Treats the copied offsets of a topic that is being promoted as committed now, so that their
+    retention starts anew.
+    """
     await connection.execute(_ADOPT, {"topic_id": topic_id})
 
 

@@ -55,7 +55,10 @@ async def check_may_link(connection: AsyncConnection) -> None:
     ]:
         cause = f"brokers {lacking} cannot serve linked topics; set remote.log.storage.enable=true"
     elif await connection.scalar(STATE_IN_USE):
-        cause = "its segment metadata is in the metadata topic; move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
+        cause = (
+            "its segment metadata is in the metadata topic; move it with "
+            "`aquifer metadata import --bootstrap-server HOST:PORT`"
+        )
     else:
         await require_coordinator(connection)
         return
@@ -69,7 +72,9 @@ async def check_may_delete(
     *,
     force: bool,
 ) -> None:
-    """Raises `PreconditionError` while a link's topics are being promoted, or without `force` if either side may have the only copy of a record."""
+    """Raises `PreconditionError` while a link's topics are being promoted, or without `force` if
+    either side may have the only copy of a record.
+    """
     name = stored.link.name
     see = f"see `aquifer link status {shell_arguments(name)}`"
     pending = await load_promotion(connection, name)
@@ -95,8 +100,10 @@ async def check_may_delete(
     ]
     if only := await connection.scalar(_WITH_RECORDS, {"topic_ids": doubtful}):
         raise PreconditionError(
-            f"{only} may be the only copy of its records, because the link cannot confirm that the source has them; {see}."
-            f" To keep it, run `aquifer link promote {shell_arguments(name, only, options='--force')}`; to delete it, add --force",
+            f"{only} may be the only copy of its records, because the link cannot confirm that "
+            f"the source has them; {see}. To keep it, run "
+            f"`aquifer link promote {shell_arguments(name, only, options='--force')}`; to delete "
+            "it, add --force",
             reason=ErrorReason.NOT_READY,
         )
 
@@ -105,16 +112,25 @@ def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
     """Says what nothing would report once the link is gone, with the remedy, or returns an empty text."""
     link, watched = stored.link, {row.topic_id: row for row in report.topics}
     if stored.fenced:
-        return f"writes to {stored.fenced[0]} may still be denied at the source; run {unfence_command(link.name, needs_login=bool(link.key_id))}, or add --force"
+        return (
+            f"writes to {stored.fenced[0]} may still be denied at the source; run "
+            f"{unfence_command(link.name, needs_login=bool(link.key_id))}, or add --force"
+        )
     if not link.bootstrap:
         return ""
     for promoted in stored.promoted:
         row = watched.get(promoted.topic_id)
         if row is not None and row.lag:
-            return f"only the source has {row.left_behind or f'{row.lag:,} offsets of {row.name}'}; copy those records yourself, and add --force"
+            return (
+                f"only the source has {row.left_behind or f'{row.lag:,} offsets of {row.name}'}; "
+                "copy those records yourself, and add --force"
+            )
         if row is None or not row.seen_ms or report.problem or row.problem:
             cause = report.problem or (row and row.problem) or "no manager has looked lately"
-            return f"the source may have records that {promoted.name} lacks, and cannot be read ({cause}); if it is gone for good, add --force"
+            return (
+                f"the source may have records that {promoted.name} lacks, and cannot be read "
+                f"({cause}); if it is gone for good, add --force"
+            )
     return ""
 
 
@@ -129,7 +145,10 @@ async def _lost_copies(connection: AsyncConnection, stored: pb.StoredLink) -> st
         topic = promoted[topic_id]
         copied = topic.end_offsets[number] if number < len(topic.end_offsets) else 0
         if lost := range(start, min(end, copied)):
-            return f"{topic.name}-{number} has lost the offsets {offsets_text(lost)}, which the source may still have; copy those records yourself, and add --force"
+            return (
+                f"{topic.name}-{number} has lost the offsets {offsets_text(lost)}, which the "
+                "source may still have; copy those records yourself, and add --force"
+            )
     return ""
 
 

@@ -56,8 +56,8 @@ _LOCK_PARTITIONS: Final = text("""
 SELECT 1 FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) k (topic_id, partition)
 JOIN remote_log_partition p USING (topic_id, partition) ORDER BY topic_id, partition FOR NO KEY UPDATE OF p
 """)
-# As after a conversion, a log gets the epoch before its first home's. A batch that arrives before the home has written to the
-# journal thus follows the copied epochs too.
+# As after a conversion, a log gets the epoch before its first home's. A batch that arrives before
+# the home has written to the journal thus follows the copied epochs too.
 _CONTINUE_EPOCHS: Final = text("""
 UPDATE coordinated_log l SET leader_epoch = p.leader_epoch FROM topic_partition p
 WHERE (l.topic_id, l.partition) = (p.topic_id, p.partition) AND l.topic_id = :topic_id
@@ -108,7 +108,10 @@ async def raise_start(
     offset: int,
     origin: Mapping[str, Any],
 ) -> None:
-    """Raises the start of a log of this link. Raises `ConcurrentUpdateError` if the link does not copy the partition."""
+    """Raises the start of a log of this link.
+
+    Raises `ConcurrentUpdateError` if the link does not copy the partition.
+    """
     # First, because the deletion of a topic takes its locks in this order.
     await declare_starts(connection, [DeclaredStart(where.topic_id, where.partition, offset)])
     await _lock_topics(connection, name, [where])
@@ -127,10 +130,13 @@ async def finish_segments(
     updates: Sequence[RemoteLogSegmentMetadataUpdate],
     origin: Mapping[str, Any],
 ) -> None:
-    """Finishes the segments that continue different logs of this link. The number of statements does not depend on theirs.
+    """Finishes the segments that continue different logs of this link.
+
+    The number of statements does not depend on theirs.
 
     Raises:
-        ConcurrentUpdateError: The link does not copy a partition, or a segment cannot be its next one.
+        ConcurrentUpdateError: The link does not copy a partition, or a segment cannot be its next
+            one.
     """
     partitions = [update.segment_id.topic_id_partition for update in updates]
     await _lock_topics(connection, name, partitions)
@@ -208,10 +214,12 @@ async def seal_topics(
     *,
     is_forced: bool,
 ) -> None:
-    """Starts the topics' logs in the journal after their segments, and adds the topics to the link's promoted ones.
+    """Starts the topics' logs in the journal after their segments, and adds the topics to the
+    link's promoted ones.
 
     Raises:
-        ConcurrentUpdateError: A topic is not being copied, its logs have other bounds than expected, or its protection is unknown.
+        ConcurrentUpdateError: A topic is not being copied, its logs have other bounds than
+            expected, or its protection is unknown.
     """
     connection = changes.connection
     present = await _own_topics(changes, stored, [final.topic.topic_id for final in finals])

@@ -51,5 +51,6 @@ async def check_brokers_protect(connection: AsyncConnection) -> None:
     """Raises `PreconditionError` while a broker may serve a protected topic to everyone."""
     if not (await cluster_level(connection)).protects_copies:
         raise PreconditionError(
-            "the source protects it with ACLs, which needs a higher cluster level; upgrade the processes that `aquifer status` names"
+            "the source protects it with ACLs, which needs a higher cluster level; upgrade the "
+            "processes that `aquifer status` names"
         )

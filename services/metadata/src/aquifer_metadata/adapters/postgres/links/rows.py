@@ -69,7 +69,9 @@ async def _load(
 
 
 async def save_link(connection: AsyncConnection, stored: pb.StoredLink) -> None:
-    """Writes a link. Call it under the cluster's lock, and raise the version, so that its manager and the manifest follow."""
+    """Writes a link. Call it under the cluster's lock, and raise the version, so that its manager
+    and the manifest follow.
+    """
     document = json_format.MessageToDict(stored, preserving_proto_field_name=True)
     statement = insert(link).values(name=stored.link.name, document=document)
     await connection.execute(

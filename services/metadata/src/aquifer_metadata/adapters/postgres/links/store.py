@@ -189,7 +189,8 @@ class SqlLinkStore:
                 unknown := {*promotion.topics, *promotion.reviewed_topics} - known
             ):
                 raise InvalidRequestError(
-                    f"link {name!r} has no copy of {shortened(min(unknown))!r}; see `aquifer link status {shell_arguments(name)}`"
+                    f"link {name!r} has no copy of {shortened(min(unknown))!r}; see "
+                    f"`aquifer link status {shell_arguments(name)}`"
                 )
             is_safe = (
                 withdraw or promotion.force or promotion.expects_no_writes or promotion.is_holding

@@ -35,7 +35,9 @@ from aquifer_metadata.domain.topic_config import own_configs
 from aquifer_metadata.domain.topic_names import check_new_name, check_topic_name, collision_name
 
 _EPOCH_LEAD: Final = 1 << 20
-"""Keeps a partition's epoch above those of the source, because clients ignore a leader whose epoch is below one that they have seen."""
+"""Keeps a partition's epoch above those of the source, because clients ignore a leader whose epoch
+is below one that they have seen.
+"""
 
 
 class TopicFollowing:
@@ -85,7 +87,10 @@ class TopicFollowing:
                 return None
             if own is None or own.linked != linked:
                 alter = shell_arguments(self._name, options="--exclude PATTERN")
-                cause = f"this cluster has its own topic {present.name!r}, whose records may exist nowhere else, as after an earlier move;"
+                cause = (
+                    f"this cluster has its own topic {present.name!r}, whose records may exist "
+                    "nowhere else, as after an earlier move;"
+                )
                 if own is not None:
                     cause = f"this cluster has a copy of an earlier topic {present.name!r}; delete that, or"
                 if (other := link_of(present.configs)) and other.link != self._name:

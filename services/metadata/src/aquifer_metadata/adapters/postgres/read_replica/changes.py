@@ -1,6 +1,8 @@
-"""Finds the partitions whose rows have changed, by the id of the transaction that last wrote each row.
+"""Finds the partitions whose rows have changed, by the id of the transaction that last wrote each
+row.
 
-Only the topics with a change mark are searched, and `kafka_partition`, which has no marks. A cursor is the oldest transaction that was running, so a late commit is not missed.
+Only the topics with a change mark are searched, and `kafka_partition`, which has no marks. A cursor
+is the oldest transaction that was running, so a late commit is not missed.
 """
 
 from typing import Final
@@ -27,8 +29,8 @@ _IS_NEW: Final = "age(xmin) <= (SELECT age(CAST(CAST(:since AS text) AS xid)))"
 _MARKED_TABLES: Final = ("remote_log_partition", "topic_partition", "coordinated_log", "offset_gap")
 _CHANGED: Final = text(
     "".join(
-        f"SELECT topic_id, partition FROM {table}"
-        f" WHERE cardinality(CAST(:marked AS uuid[])) > 0 AND topic_id = ANY(CAST(:marked AS uuid[])) AND {_IS_NEW} UNION "
+        f"SELECT topic_id, partition FROM {table} WHERE cardinality(CAST(:marked AS uuid[])) > 0 "
+        f"AND topic_id = ANY(CAST(:marked AS uuid[])) AND {_IS_NEW} UNION "
         for table in _MARKED_TABLES
     )
     + f"SELECT topic_id, partition FROM kafka_partition WHERE {_IS_NEW} LIMIT {_MAX_CHANGES + 1}"

@@ -14,7 +14,10 @@ from aquifer_metadata.adapters.postgres.tables import topic
 async def record_protection(
     changes: ClusterTransaction, found: Iterable[tuple[TopicInfo, bool | None]]
 ) -> None:
-    """Stores whether the source protects each of some copies, as far as that is news. None means that it has not said."""
+    """Stores whether the source protects each of some copies, as far as that is news.
+
+    None means that it has not said.
+    """
     news = [(info, said) for info, said in found if is_news(protection_of(info.configs), said)]
     for verdict in (False, True):
         if keys := [to_uuid(info.topic_id) for info, said in news if said is verdict]:

@@ -49,7 +49,8 @@ SELECT topic_id, name, (SELECT max(partition) + 1 FROM topic_partition p WHERE p
 FROM topic t WHERE lower(trim(configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true' ORDER BY name
 """)
 # The last report of a stopped broker counts, unless a later report has another topic of that name.
-# A topic that was restored from the trash counts once it has all its segments, and yields its name to any that Kafka has.
+# A topic that was restored from the trash counts once it has all its segments, and yields its name
+# to any that Kafka has.
 KAFKA_TOPICS: Final = text(f"""
 SELECT DISTINCT ON (name) topic_id, name, partitions, {_NEWEST_EPOCH},
   (SELECT bool_or(has_authorizer) FROM kafka_broker WHERE cluster_id = :cluster_id)
@@ -74,7 +75,8 @@ SELECT json_agg(json_build_array(w.partition, reached, start_offset, EXISTS (
 FROM (
   SELECT start_offset, 1 + max(end_offset) OVER (ORDER BY start_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS reached
   FROM remote_log_segment x WHERE {_OWN}) s WHERE reached < s.start_offset"""
-# The first segment shows an expiry sooner than Kafka's report does. A gap before it is a loss, which leaves the log start alone.
+# The first segment shows an expiry sooner than Kafka's report does. A gap before it is a loss,
+# which leaves the log start alone.
 _RANGES: Final = text(f"""
 SELECT greatest(0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset, least(
     (SELECT min(start_offset) FROM remote_log_segment x WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}),

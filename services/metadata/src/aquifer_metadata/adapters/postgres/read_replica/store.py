@@ -1,4 +1,6 @@
-"""`ReadReplicaStore` on PostgreSQL. A read replica's partitions are placed like coordinated ones, on one broker each."""
+"""`ReadReplicaStore` on PostgreSQL. A read replica's partitions are placed like coordinated ones,
+on one broker each.
+"""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -48,9 +50,14 @@ FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs
 WHERE (p.topic_id, p.partition) = (f.topic_id, f.partition) AND p.leader_epoch < f.leader_epoch RETURNING p.topic_id
 """)
 _EPOCH_LEAD: Final = 1 << 20
-"""Keeps a partition's epoch above those of later elections at the source, which a consumer may bring along when it moves over."""
+"""Keeps a partition's epoch above those of later elections at the source, which a consumer may
+bring along when it moves over.
+"""
 _MAX_FORMER_TOPICS: Final = 1000
-_OWN_DATABASE: Final = "give the replica a metadata service with an empty database, and name it in aquifer.metadata.endpoints"
+_OWN_DATABASE: Final = (
+    "give the replica a metadata service with an empty database, and name it in "
+    "aquifer.metadata.endpoints"
+)
 
 
 class SqlReadReplicaStore:
@@ -59,7 +66,8 @@ class SqlReadReplicaStore:
     def __init__(self, database: Database, signal: ChangeSignal) -> None:
         self._database = database
         self._signal = signal
-        # The homes of removed topics, by name. Only a former home can tell that a consumer's position is of the deleted topic.
+        # The homes of removed topics, by name. Only a former home can tell that a consumer's
+        # position is of the deleted topic.
         self._former_homes: dict[str, Sequence[int]] = {}
 
     async def bind(self, source_cluster_id: str) -> None:

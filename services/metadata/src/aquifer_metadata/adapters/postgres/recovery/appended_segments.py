@@ -39,7 +39,8 @@ INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leade
 SELECT topic_id, partition, topic, -1, 1 FROM {_RUNS} ORDER BY 1, 2
 ON CONFLICT (topic_id, partition) DO UPDATE SET version = p.version + 1
 """)
-# OFFSET 0 keeps each subquery a probe of an index. A recovery lowers the highest offsets to a gap, so the last segment counts too.
+# OFFSET 0 keeps each subquery a probe of an index. A recovery lowers the highest offsets to a gap,
+# so the last segment counts too.
 _APPENDABLE: Final = text(f"""
 SELECT number, version FROM {_RUNS},
   LATERAL (SELECT version FROM remote_log_partition WHERE {_OWN} AND delete_state IS NULL OFFSET 0) p
@@ -163,7 +164,9 @@ async def append_finished(
 
 
 def _is_orderly(run: Run, uses: Counter[object]) -> bool:
-    """Whether a run ascends in one partition, and shares neither that nor a segment id with anything else in its request."""
+    """Whether a run ascends in one partition, and shares neither that nor a segment id with
+    anything else in its request.
+    """
     where = run[0].topic_id_partition
     return (
         uses[partition_key(where)] == 1

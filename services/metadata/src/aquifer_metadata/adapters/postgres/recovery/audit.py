@@ -227,7 +227,10 @@ def _check_offsets(gaps: Sequence[Gap]) -> None:
 async def record_gaps(
     connection: AsyncConnection, topic_id: uuid.UUID, gaps: Sequence[Gap], found: Sequence[Gap] = ()
 ) -> None:
-    """Merges gaps with a topic's recorded ones, and removes the `found` offsets. Accepted gaps stay, and stay accepted. Idempotent."""
+    """Merges gaps with a topic's recorded ones, and removes the `found` offsets.
+
+    Accepted gaps stay, and stay accepted. Idempotent.
+    """
     if not (numbers := {gap.partition for gap in (*gaps, *found)}):
         return
     taken = delete(offset_gap).where(

@@ -16,7 +16,9 @@ DEMAND: Final = "manifest"
 HAD_BROKERS: Final = (
     "EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM cluster WHERE removed_broker_epoch > 0)"
 )
-"""There are no brokers in a new database, beside Apache Kafka, or during a recovery, and so there is no manifest to write."""
+"""There are no brokers in a new database, beside Apache Kafka, or during a recovery, and so there
+is no manifest to write.
+"""
 
 _LAST_EXPORT: Final = "coalesce((SELECT manifest_sequence FROM cluster_recovery), 0)"
 NEXT_EXPORT: Final = f"{_LAST_EXPORT} + 1"

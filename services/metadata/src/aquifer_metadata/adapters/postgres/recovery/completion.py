@@ -1,4 +1,6 @@
-"""Second transaction of a recovery: assigns partitions once every broker has reported its logs, and the journal is restored."""
+"""Second transaction of a recovery: assigns partitions once every broker has reported its logs, and
+the journal is restored.
+"""
 
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -67,8 +69,8 @@ shares AS (
 UPDATE group_offset SET "offset" = end_offset, leader_epoch = -1 FROM log
 WHERE topic = :topic AND partition = :partition AND "offset" > end_offset
 """)
-# Segments are uploaded concurrently, so a rebuild can find one whose predecessor never arrived. Lowering the highest remote offset
-# makes the leader copy the gap instead of deleting it locally.
+# Segments are uploaded concurrently, so a rebuild can find one whose predecessor never arrived.
+# Lowering the highest remote offset makes the leader copy the gap instead of deleting it locally.
 _RESUME_COPY_AT_GAP: Final = text(f"""
 WITH segments AS (
   SELECT start_offset, max(end_offset + 1) OVER (
@@ -172,7 +174,9 @@ async def _keep_adopted_strays(
 async def _align_logs(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> None:
-    """Gives every coordinated partition a log, even if the bucket has nothing of it, and deletes all other logs outside the trash."""
+    """Gives every coordinated partition a log, even if the bucket has nothing of it, and deletes
+    all other logs outside the trash.
+    """
     partitions = [
         (to_uuid(topic.topic_id), partition.partition)
         for candidate, topic in zip(evidence, topics, strict=True)

@@ -1,4 +1,7 @@
-"""Carries `kept_start` through the bucket. The cluster manifest has only a summary, and none is written beside Apache Kafka."""
+"""Carries `kept_start` through the bucket.
+
+The cluster manifest has only a summary, and none is written beside Apache Kafka.
+"""
 
 import uuid
 from collections.abc import AsyncIterator, Collection, Sequence

@@ -1,8 +1,9 @@
 """Keeps the outcome of a transaction until its markers would survive the loss of the database.
 
-A commit publishes its group offsets before any marker exists. A manifest with those offsets must therefore wait for the markers,
-or carry the decision, which needs a coordinator epoch of its own. A coordinator that waits for the manifest chooses one beforehand.
-A restore turns each decision into a complete transaction under an id of its own, which expires like any other.
+A commit publishes its group offsets before any marker exists. A manifest with those offsets must
+therefore wait for the markers, or carry the decision, which needs a coordinator epoch of its own. A
+coordinator that waits for the manifest chooses one beforehand. A restore turns each decision into a
+complete transaction under an id of its own, which expires like any other.
 """
 
 import asyncio
@@ -108,16 +109,21 @@ async def await_markers(database: Database, keys: Sequence[str]) -> list[StoredD
 
 
 async def marker_rounds(database: Database) -> dict[int, int]:
-    """Returns, by shard, the round up to which the markers of complete transactions are written. A shard whose rounds are all mirrored may be left out."""
+    """Returns, by shard, the round up to which the markers of complete transactions are written.
+
+    A shard whose rounds are all mirrored may be left out.
+    """
     return {row.shard: row.head_sequence for row in await database.rows(_UNMIRRORED_HEADS)}
 
 
 async def replace_transactions(
     connection: AsyncConnection, decisions: Iterable[StoredDecision], journaled: Container[str]
 ) -> None:
-    """Discards all transactional ids, whose outdated state could end a later transaction, and stores decisions instead.
+    """Discards all transactional ids, whose outdated state could end a later transaction, and
+    stores decisions instead.
 
-    Partition leaders apply the decisions. `journaled` has the ids of coordinated topics, whose markers the rebuild writes itself.
+    Partition leaders apply the decisions. `journaled` has the ids of coordinated topics, whose
+    markers the rebuild writes itself.
     """
     await connection.execute(delete(transaction_log))
     now_s = await connection.scalar(select(func.extract("epoch", func.now())))

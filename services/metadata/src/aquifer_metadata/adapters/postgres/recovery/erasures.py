@@ -1,8 +1,9 @@
 """Carries the erasure of deleted topics through a recovery.
 
-A deletion that is only marked can be undone without a trace in the bucket, so the manifest lists only those that have started.
-An export first starts those that are due, as a manager could at any moment. Finished ones stay listed until the topic is forgotten,
-because WAL files and a replica of the bucket may still have its records.
+A deletion that is only marked can be undone without a trace in the bucket, so the manifest lists
+only those that have started. An export first starts those that are due, as a manager could at any
+moment. Finished ones stay listed until the topic is forgotten, because WAL files and a replica of
+the bucket may still have its records.
 """
 
 import json

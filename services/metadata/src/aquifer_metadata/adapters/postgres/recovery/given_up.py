@@ -17,10 +17,12 @@ WHERE topic_id = :topic_id AND p.delete_state IS NULL
 
 
 async def resume_deletions(connection: AsyncConnection, manifest: ClusterManifest) -> None:
-    """Marks the segments that topics had given up for deletion again. Call it once the stored segments are recorded. Idempotent.
+    """Marks the segments that topics had given up for deletion again.
 
-    Tiering cannot be enabled again before all given-up segments are deleted. So a later copy shows that the manifest has missed
-    that change, and tiering is enabled in it instead.
+    Call it once the stored segments are recorded. Idempotent.
+
+    Tiering cannot be enabled again before all given-up segments are deleted. So a later copy shows
+    that the manifest has missed that change, and tiering is enabled in it instead.
     """
     for topic in manifest.topics:
         given_up_ms = max((partition.given_up_ms for partition in topic.partitions), default=0)

@@ -1,4 +1,6 @@
-"""Updates a cluster manifest from hand-overs, the records that a conversion stores in the bucket when it seals a topic."""
+"""Updates a cluster manifest from hand-overs, the records that a conversion stores in the bucket
+when it seals a topic.
+"""
 
 from collections.abc import Sequence
 from operator import attrgetter
@@ -14,10 +16,12 @@ from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
 def apply_hand_overs(
     manifest: ClusterManifest, hand_overs: Sequence[HandOver]
 ) -> dict[TopicIdPartition, SealedLog]:
-    """Gives each topic, also in the trash, the configs of a hand-over that is newer than the manifest, so that its conversion resumes.
+    """Gives each topic, also in the trash, the configs of a hand-over that is newer than the
+    manifest, so that its conversion resumes.
 
     Returns:
-        The sealed logs whose bounds the manifest may lack. It may lack their topics or partitions too.
+        The sealed logs whose bounds the manifest may lack. It may lack their topics or partitions
+        too.
     """
     topics = {topic.topic_id: topic for topic in manifest.topics}
     trash = {kept.topic_id: kept for kept in manifest.trash}

@@ -60,9 +60,11 @@ def known_logs(
     *,
     in_trash: bool = False,
 ) -> list[KnownLog]:
-    """Returns the coordinated partitions to restore: those of the existing topics, or those in the trash.
+    """Returns the coordinated partitions to restore: those of the existing topics, or those in the
+    trash.
 
-    Their offsets come from the stored manifest, as the database may hold an earlier attempt. So do the leader `epochs`, if given.
+    Their offsets come from the stored manifest, as the database may hold an earlier attempt. So do
+    the leader `epochs`, if given.
     """
     topics = stored.topics if stored else ()
     written = {(t.topic_id, info.partition): info for t in topics for info in t.partitions}
@@ -108,7 +110,10 @@ def known_logs(
 
 
 async def hold_journal(connection: AsyncConnection, version: int, *, is_own: bool) -> None:
-    """Takes every shard's lease until the last part is stored. If the journal `is_own`, its rounds and chunks stay as a further source."""
+    """Takes every shard's lease until the last part is stored.
+
+    If the journal `is_own`, its rounds and chunks stay as a further source.
+    """
     if not is_own:
         for table in (tables.journal, tables.coordinated_chunk, tables.coordinated_log):
             await connection.execute(delete(table))

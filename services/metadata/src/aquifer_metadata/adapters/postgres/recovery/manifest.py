@@ -1,7 +1,8 @@
 """The cluster manifest: its format, and reading it from the database.
 
-To add a table, give `ClusterManifest` a field with a default and list it in `COPIED_TABLES`. It also needs a trigger that
-marks its changes, and a place in `ManifestCache`. Readers ignore unknown fields, so `FORMAT` changes only when an older reader would restore something incorrectly.
+To add a table, give `ClusterManifest` a field with a default and list it in `COPIED_TABLES`. It
+also needs a trigger that marks its changes, and a place in `ManifestCache`. Readers ignore unknown
+fields, so `FORMAT` changes only when an older reader would restore something incorrectly.
 """
 
 import asyncio
@@ -42,7 +43,9 @@ class _Header(BaseModel):
 
 
 class _Partition(BaseModel):
-    """A partition. `given_up_ms` is set while tiering is disabled: the segments that were copied until then are to be deleted."""
+    """A partition. `given_up_ms` is set while tiering is disabled: the segments that were copied
+    until then are to be deleted.
+    """
 
     partition: int
     replicas: tuple[int, ...]
@@ -170,7 +173,10 @@ class _Acl(BaseModel):
 
 
 class Credential(BaseModel):
-    """Identifies a SCRAM credential. Every new password gets a new salt, which a broker tells to whoever begins a login."""
+    """Identifies a SCRAM credential.
+
+    Every new password gets a new salt, which a broker tells to whoever begins a login.
+    """
 
     name: str
     mechanism: str
@@ -192,13 +198,17 @@ class _Link(BaseModel):
 
 
 class ClusterManifest(_Header):
-    """The cluster metadata that segments cannot supply. Leaders and ISRs are omitted: a stale copy of them is unsafe.
+    """The cluster metadata that segments cannot supply.
+
+    Leaders and ISRs are omitted: a stale copy of them is unsafe.
 
     Attributes:
-        credentials: The SCRAM credentials that are valid, without their keys, because the manifest is not encrypted.
-            Stored by 0.7.0: a manifest without them.
-        brokers: Brokers with disks that are alive or have a replica. Serving a coordinated partition does not count as one.
-        excluded_topic_ids: Deleted topics and topics of Apache Kafka clusters, which recovery must not adopt.
+        credentials: The SCRAM credentials that are valid, without their keys, because the manifest
+            is not encrypted. Stored by 0.7.0: a manifest without them.
+        brokers: Brokers with disks that are alive or have a replica. Serving a coordinated
+            partition does not count as one.
+        excluded_topic_ids: Deleted topics and topics of Apache Kafka clusters, which recovery must
+            not adopt.
         forgotten_ms: Topics that were deleted until then may be missing from `excluded_topic_ids`.
     """
 
@@ -257,7 +267,10 @@ _HAS_REPLICAS: Final = f"trim(configs ->> '{DISKLESS_MODE}') IS DISTINCT FROM 'c
 # Those that are alive, or have a replica of a hidden topic.
 _BROKERS: Final = f"""SELECT broker_id FROM broker WHERE alive AND '{STATELESS_FEATURE}' <> ALL (features)
   UNION SELECT unnest(replicas) FROM topic_partition JOIN deleted_topic USING (topic_id) WHERE {_HAS_REPLICAS}"""
-_DEFAULTS: Final = "SELECT coalesce(jsonb_object_agg(each ->> 'key', each -> 'value'), '{}') FROM jsonb_array_elements(defaults) each"
+_DEFAULTS: Final = (
+    "SELECT coalesce(jsonb_object_agg(each ->> 'key', each -> 'value'), '{}') FROM "
+    "jsonb_array_elements(defaults) each"
+)
 # Remote partitions without a leader or a deletion were added by a rebuild, and may belong to this cluster.
 EXCLUDED: Final = text("""
 SELECT topic_id FROM remote_log_partition WHERE highest_leader_epoch >= 0 OR delete_state IS NOT NULL
@@ -312,7 +325,8 @@ SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {SAVED_PARTITIONS} EL
 FROM deleted_topic t WHERE {{condition}} ORDER BY topic_id
 """
 _GRACE_OF: Final = "greatest(0, ({0} ->> 4)::bigint - ({0} ->> 3)::bigint)"
-# To bound the manifest, the last of successive steps with one grace period stands for them. The storage service's copy has each step.
+# To bound the manifest, the last of successive steps with one grace period stands for them. The
+# storage service's copy has each step.
 _KEPT_STARTS: Final = f"""
 SELECT topic_id, partition, start_offset, (
   SELECT coalesce(jsonb_agg(jsonb_build_array(NULL, step -> 1, steps -> 0 -> 2, step -> 3, step -> 4) ORDER BY number), '[]')
@@ -388,7 +402,8 @@ def decode(data: bytes) -> ClusterManifest:
             content = b"".join(islice(iter(lambda: file.read(1 << 20), b""), MAX_JSON_BYTES >> 20))
         if (stored_format := _Header.model_validate_json(content).format) > FORMAT:
             raise InvalidRequestError(
-                f"the cluster manifest has format {stored_format} and this release reads {FORMAT}; upgrade the metadata service"
+                f"the cluster manifest has format {stored_format} and this release reads "
+                f"{FORMAT}; upgrade the metadata service"
             )
         return ClusterManifest.model_validate_json(content)
     except (OSError, EOFError, zlib.error, ValidationError) as error:

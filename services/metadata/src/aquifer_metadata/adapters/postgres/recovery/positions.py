@@ -1,7 +1,8 @@
 """`PositionStore` on PostgreSQL.
 
-`service_position` has one row for each run of the service that changed something. Its parent `database_position` has those of
-the reserved writers. Stored by 0.4.0: the rows of all runs in the parent.
+`service_position` has one row for each run of the service that changed something. Its parent
+`database_position` has those of the reserved writers. Stored by 0.4.0: the rows of all runs in the
+parent.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -26,8 +27,8 @@ from aquifer_metadata.adapters.postgres.tables import broker, kafka_broker, kafk
 from aquifer_metadata.domain.kafka_clusters import RestoredTopic
 from aquifer_metadata.domain.rollback import History
 
-# Two writers are reserved. The first stands for every position up to its number. The second holds the highest number found missing, so
-# that the rebuild exceeds it whatever the clock says.
+# Two writers are reserved. The first stands for every position up to its number. The second holds
+# the highest number found missing, so that the rebuild exceeds it whatever the clock says.
 REBUILD_WRITER: Final = "0" * 16
 _LOST: Final = "f" * 16
 
@@ -134,7 +135,8 @@ class SqlPositionStore:
 
         history, server_run, has_standby = await self._database.read(work)
         if has_standby and server_run != self._server_run:
-            # A restart reveals commits that were still waiting for the standby. Once a new commit reaches the standby, so have they.
+            # A restart reveals commits that were still waiting for the standby. Once a new commit
+            # reaches the standby, so have they.
             await self._database.execute(REWRITE_A_ROW)
         self._server_run = server_run
         return history
@@ -172,9 +174,11 @@ class SqlPositionStore:
 
 
 def with_position(change: str) -> DriverStatement:
-    """Returns a statement for `advance` that commits a change together with its position, or neither.
+    """Returns a statement for `advance` that commits a change together with its position, or
+    neither.
 
-    `change` defines `changed`, which has one row or none. It must wait for no lock, and must do nothing unless `may_change` has a row.
+    `change` defines `changed`, which has one row or none. It must wait for no lock, and must do
+    nothing unless `may_change` has a row.
     """
     position = _ADD.format(f"greatest({_NOW}, newest + 1), version FROM may_change, changed")
     return DriverStatement(
@@ -223,7 +227,9 @@ async def record_rebuild(connection: AsyncConnection) -> None:
 
 
 async def unconfirmed_epochs(connection: AsyncConnection) -> frozenset[tuple[int, int]]:
-    """Returns the WAL epochs up to the last rebuild while a coordinated topic awaits confirmation, as a repeated rebuild may need them."""
+    """Returns the WAL epochs up to the last rebuild while a coordinated topic awaits confirmation,
+    as a repeated rebuild may need them.
+    """
     return frozenset((0, last) for last in await connection.scalars(_UNCONFIRMED_EPOCH))
 
 

@@ -1,7 +1,8 @@
 """Lets a repeated rebuild decide anew how far groups must go back.
 
-An earlier attempt has moved them back to where the mirror had a hole or ended. If the missing objects have arrived since, no record
-has moved, and an exactly-once application that stayed there would repeat its results.
+An earlier attempt has moved them back to where the mirror had a hole or ended. If the missing
+objects have arrived since, no record has moved, and an exactly-once application that stayed there
+would repeat its results.
 """
 
 import uuid
@@ -25,11 +26,12 @@ type _Row = dict[str, Any]
 async def undo_rewinds(
     connection: AsyncConnection, current: ClusterManifest, stored: ClusterManifest
 ) -> Epochs:
-    """Gives the groups of coordinated topics in `current` their stored positions again, unless a broker has run since the last restore.
+    """Gives the groups of coordinated topics in `current` their stored positions again, unless a
+    broker has run since the last restore.
 
     Returns:
-        The leader epochs that go with those positions, by topic id and partition. The rebuild needs them to find the records that any
-        attempt has moved.
+        The leader epochs that go with those positions, by topic id and partition. The rebuild needs
+        them to find the records that any attempt has moved.
     """
     if await connection.scalar(text(f"SELECT {HAD_BROKERS}")):
         return {}

@@ -58,9 +58,10 @@ from aquifer_metadata.domain.topic_names import collision_name
 _PRODUCER_ID_LEAD: Final = 2**40
 _OFFSETS: Final = {"log_start_offset", "journal_start_offset", "end_offset", "given_up_ms"}
 
-# The current time in microseconds is a lower bound even when no copy of a counter survives. Broker epochs follow the version.
-# So do producer ids, because the store's owner record makes it rise even when two restores start from the same manifest. They
-# lead it by 12 days of the clock, which the lost database's may have been ahead.
+# The current time in microseconds is a lower bound even when no copy of a counter survives. Broker
+# epochs follow the version. So do producer ids, because the store's owner record makes it rise even
+# when two restores start from the same manifest. They lead it by 12 days of the clock, which the
+# lost database's may have been ahead.
 _RAISE_COUNTERS: Final = text(f"""
 WITH clock AS (SELECT (extract(epoch FROM now()) * 1000000)::bigint AS micros),
 producers AS (UPDATE producer_id_block SET next_producer_id = greatest(:version, micros) + {_PRODUCER_ID_LEAD} FROM clock),
@@ -233,7 +234,10 @@ def _source(
 
 
 def _gaps(stored: ClusterManifest | None, current: ClusterManifest) -> dict[uuid.UUID, list[Gap]]:
-    """Returns the gaps to restore. Unaccepted ones from an earlier attempt are left out, because their objects may be back."""
+    """Returns the gaps to restore.
+
+    Unaccepted ones from an earlier attempt are left out, because their objects may be back.
+    """
     gaps = defaultdict(list)
     stored_gaps = stored.gaps if stored else ()
     for recorded in (*stored_gaps, *(gap for gap in current.gaps if gap.accepted)):
@@ -247,7 +251,10 @@ async def _check_may_restore(
     has_journal = result.known_logs or result.trashed_logs
     if has_journal and not (options.restores_journal and options.restores_shards):
         raise PreconditionError(
-            "the cluster or its trash has coordinated topics, whose journal must be rebuilt too; use the aquifer command of this release",
+            (
+                "the cluster or its trash has coordinated topics, whose journal must be rebuilt "
+                "too; use the aquifer command of this release"
+            ),
             reason=ErrorReason.NOT_READY,
         )
     if running := await running_brokers(connection):
@@ -338,8 +345,8 @@ async def _restore_topics(
         for topic in manifest.topics
     ]
     await replace_topics(connection, topics)
-    # Without a recorded start, a leader takes its first remote segment for it, and the loss of an earlier one goes unnoticed.
-    # With the metadata topic, the database has never known the starts.
+    # Without a recorded start, a leader takes its first remote segment for it, and the loss of an
+    # earlier one goes unnoticed. With the metadata topic, the database has never known the starts.
     unrecorded_start = None if any(STATE_CONFIG in topic.configs for topic in topics) else 0
     tiered = [
         {

@@ -31,13 +31,16 @@ class RecoveryState:
     docs/internals/decisions.md.
 
     Attributes:
-        manifest_sequence: The number of the last export. A stored manifest with a higher one proves that the database lost commits.
+        manifest_sequence: The number of the last export. A stored manifest with a higher one proves
+            that the database lost commits.
         outdated: The database was found to have lost commits, and no rebuild has followed.
         awaited_brokers: Not empty while a recovery is in progress. May include `AWAITED_JOURNAL`.
         cluster_id_unknown: The first broker with a surviving disk supplies the cluster id.
-        excluded_topic_ids: Deleted topics and other clusters' topics, which recovery must not adopt.
+        excluded_topic_ids: Deleted topics and other clusters' topics, which recovery must not
+            adopt.
         unproven_topic_ids: Stored topics that may belong to another cluster.
-        storage_claims: The storage service, not the caller of the restore, is to claim the bucket's owner record.
+        storage_claims: The storage service, not the caller of the restore, is to claim the bucket's
+            owner record.
     """
 
     manifest_sequence: int = 0

@@ -52,7 +52,8 @@ SELECT cluster_id, version, idle_versions, manifest_sequence, outdated, awaited_
 FROM cluster LEFT JOIN cluster_recovery ON true
 """)
 _LAST_EXPORT: Final = text(
-    f"SELECT cluster_id, manifest_sequence, outdated, manifest_digest FROM cluster, cluster_recovery WHERE NOT EXISTS ({DUE})"
+    "SELECT cluster_id, manifest_sequence, outdated, manifest_digest FROM cluster, "
+    f"cluster_recovery WHERE NOT EXISTS ({DUE})"
 )
 
 
@@ -100,7 +101,9 @@ class SqlRecoveryStore:
         skip_unchanged: bool = False,
         is_awaited: bool = False,
     ) -> ports.Export:
-        """Commits the sequence number before it reads the snapshot, so a manifest is newer than any backup with a lower number."""
+        """Commits the sequence number before it reads the snapshot, so a manifest is newer than any
+        backup with a lower number.
+        """
         async with self._exporting:
             if skip_unchanged and (same := await self._unchanged(cluster_id, stored_sequence)):
                 return same
@@ -112,7 +115,9 @@ class SqlRecoveryStore:
             await self.export(status.cluster_id, stored)
 
     async def _unchanged(self, cluster_id: str, stored_sequence: int) -> ports.Export | None:
-        """Returns an export without data if the stored manifest is the last export, and a new one would have the same content."""
+        """Returns an export without data if the stored manifest is the last export, and a new one
+        would have the same content.
+        """
 
         async def work(connection: AsyncConnection) -> ports.Export | None:
             values = {"has_grace": self._has_grace}
@@ -291,13 +296,17 @@ class SqlRecoveryStore:
 def _check_cluster_id(changes: ClusterTransaction, report: ports.LogReport) -> None:
     if report.cluster_id not in ("", changes.cluster_id):
         raise InvalidConfigurationError(
-            f"log.dirs belongs to cluster {report.cluster_id!r}, but the metadata service has cluster"
-            f" {changes.cluster_id!r}; check log.dirs and aquifer.metadata.endpoints. If the database was lost, {REBUILD_REMEDY}"
+            f"log.dirs belongs to cluster {report.cluster_id!r}, but the metadata service has "
+            f"cluster {changes.cluster_id!r}; check log.dirs and aquifer.metadata.endpoints. If "
+            f"the database was lost, {REBUILD_REMEDY}"
         )
 
 
 async def _newer_log(connection: AsyncConnection, report: ports.LogReport) -> str:
-    """Describes a log that is newer than the database, if any. On disks without a database position, nothing else reveals a rollback."""
+    """Describes a log that is newer than the database, if any.
+
+    On disks without a database position, nothing else reveals a rollback.
+    """
     columns = tables.topic_partition.c
     # A partition without an ISR takes its next epoch from its replicas' logs.
     query = select(columns.topic_id, columns.partition, columns.leader_epoch).where(

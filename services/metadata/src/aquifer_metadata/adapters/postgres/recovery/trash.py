@@ -1,6 +1,7 @@
 """Carries the deleted topics in the trash through a recovery.
 
-Any of them may have been restored since the manifest was written. It then returns to the trash, so the trash must keep all its records.
+Any of them may have been restored since the manifest was written. It then returns to the trash, so
+the trash must keep all its records.
 """
 
 import uuid
@@ -64,9 +65,11 @@ async def revise_trash(
     remote: Sequence[RemotePartition],
     journal: Sequence[JournalLog],
 ) -> list[TopicEvidence]:
-    """Updates the topics in the trash from what the recovery has found, and returns the evidence of those that have any.
+    """Updates the topics in the trash from what the recovery has found, and returns the evidence of
+    those that have any.
 
-    Each stays for another day, or its grace period if that is shorter, so that the operator can restore it again.
+    Each stays for another day, or its grace period if that is shorter, so that the operator can
+    restore it again.
     """
     await connection.execute(_EXTEND)
     query = select(_KEPT.topic_id, _KEPT.configs, _KEPT.partitions, _KEPT.deleted_ms)

@@ -1,7 +1,7 @@
 """Records steps in the deletion of many segments and partitions, with a fixed number of statements.
 
-`STEP` and `MOVE_PARTITION` are fast paths that follow the rules of `fast_writes`: partitions share a statement, and anything
-but the simple case is left unchanged for a transaction to decide.
+`STEP` and `MOVE_PARTITION` are fast paths that follow the rules of `fast_writes`: partitions share
+a statement, and anything but the simple case is left unchanged for a transaction to decide.
 """
 
 import uuid
@@ -82,7 +82,9 @@ logged AS (
   FROM chosen ORDER BY number, version)
 SELECT number FROM taken
 """)
-"""Takes a step for all named segments of each partition, unless one is in another state, or some copy there hides another."""
+"""Takes a step for all named segments of each partition, unless one is in another state, or some
+copy there hides another.
+"""
 
 MOVE_PARTITION: Final = DriverStatement(f"""
 WITH locked AS MATERIALIZED (
@@ -163,10 +165,14 @@ async def record_step(
     step: DeletionStep,
     origin: Mapping[str, Any],
 ) -> bool:
-    """Leaves the rows that an update of each segment would. Returns False, and changes no segment, if one would be refused."""
+    """Leaves the rows that an update of each segment would.
+
+    Returns False, and changes no segment, if one would be refused.
+    """
     partition = await take_partition(connection, tip, step.leader_epoch)
     if step.kafka_leader_epoch is not None:
-        # Brokers report only tiered partitions, so a later leader has tiering enabled again, and relies on the segments.
+        # Brokers report only tiered partitions, so a later leader has tiering enabled again, and
+        # relies on the segments.
         reported = await connection.scalar(_REPORTED_EPOCH, partition_key(tip).values)
         lifecycle.check_leader_epoch(tip, step.kafka_leader_epoch, reported)
     if partition["delete_state"] == RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:

@@ -138,9 +138,11 @@ async def mark_topic(
 async def date_finished_deletions(
     connection: AsyncConnection, topic_ids: Collection[uuid.UUID], *, now_ms: int
 ) -> None:
-    """Gives the time of their topic's deletion to partitions that were deleted earlier, when it left tiering.
+    """Gives the time of their topic's deletion to partitions that were deleted earlier, when it
+    left tiering.
 
-    A topic is forgotten by that time, and a rebuild adopts any log that was written later. Call it after `mark_topic`, which locks the rows.
+    A topic is forgotten by that time, and a rebuild adopts any log that was written later. Call it
+    after `mark_topic`, which locks the rows.
     """
     if topic_ids:
         await connection.execute(_DATE_AGAIN, {"topic_ids": list(topic_ids), "now_ms": now_ms})

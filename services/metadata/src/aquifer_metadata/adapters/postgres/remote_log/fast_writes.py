@@ -1,15 +1,19 @@
-"""The fast path for starting and finishing copies. Concurrent writes to different partitions share one statement and its commit.
+"""The fast path for starting and finishing copies.
 
-A write applies only in the simple case: the partition exists and accepts segments, the leader is current,
-and the segment is new (or started, and overlaps no segment that serves lookups). Otherwise it changes nothing
-and `writes` decides in a transaction, which keeps rejections, retries and overlaps in one module.
+Concurrent writes to different partitions share one statement and its commit.
 
-A statement skips locked partitions, so they neither delay the others nor deadlock with it. It reads the snapshot
-from its start, and changes a partition only if the locked row still has that version; every segment change
-increments it, so the snapshot is still valid.
+A write applies only in the simple case: the partition exists and accepts segments, the leader is
+current, and the segment is new (or started, and overlaps no segment that serves lookups). Otherwise
+it changes nothing and `writes` decides in a transaction, which keeps rejections, retries and
+overlaps in one module.
 
-After an unknown outcome the caller gets UNAVAILABLE, and the transaction is not tried: it could tell a leader whose copy had finished that it
-is fenced, and that leader would delete visible data. Stored functions would not do, because old and new services share one schema during an upgrade.
+A statement skips locked partitions, so they neither delay the others nor deadlock with it. It reads
+the snapshot from its start, and changes a partition only if the locked row still has that version;
+every segment change increments it, so the snapshot is still valid.
+
+After an unknown outcome the caller gets UNAVAILABLE, and the transaction is not tried: it could
+tell a leader whose copy had finished that it is fenced, and that leader would delete visible data.
+Stored functions would not do, because old and new services share one schema during an upgrade.
 """
 
 import asyncio
@@ -114,7 +118,9 @@ logged AS (
   FROM taken)
 SELECT number FROM taken
 """)
-"""Adds segments whose ids are new, and moves others from COPY_SEGMENT_STARTED to COPY_SEGMENT_FINISHED, where lookups see them."""
+"""Adds segments whose ids are new, and moves others from COPY_SEGMENT_STARTED to
+COPY_SEGMENT_FINISHED, where lookups see them.
+"""
 
 
 @dataclass(slots=True)

@@ -1,7 +1,8 @@
-"""Records the fate of deleted records in `kept_start`, whenever the database learns that a log start moves.
+"""Records the fate of deleted records in `kept_start`, whenever the database learns that a log
+start moves.
 
-A start is *confirmed* once a leader, the journal or Apache Kafka has reported it. One that a broker has only declared may never come
-about, so the stored kept start does not pass the confirmed one.
+A start is *confirmed* once a leader, the journal or Apache Kafka has reported it. One that a broker
+has only declared may never come about, so the stored kept start does not pass the confirmed one.
 """
 
 import json
@@ -46,7 +47,8 @@ LEFT JOIN {HOSTED} t USING (topic_id)"""
 """With `FATE_COLUMNS`, gives the rows that `Fates` takes, for the partitions `q`."""
 _LOCKS: Final = [
     text(
-        f"SELECT FROM {table} x JOIN {untiered.GIVEN} USING (topic_id, partition) ORDER BY x.topic_id, x.partition FOR UPDATE OF x"
+        f"SELECT FROM {table} x JOIN {untiered.GIVEN} USING (topic_id, partition) ORDER BY "
+        "x.topic_id, x.partition FOR UPDATE OF x"
     )
     for table in ("remote_log_partition", "kept_start")
 ]
@@ -78,7 +80,10 @@ def key_of(partition: TopicIdPartition) -> Key:
 
 
 class Fates:
-    """Reads and changes `kept_start`. A grace period begins by the later of this clock and the database's, and ends by the earlier."""
+    """Reads and changes `kept_start`.
+
+    A grace period begins by the later of this clock and the database's, and ends by the earlier.
+    """
 
     def __init__(self, database: Database, policy: TrashPolicy, clock: Clock) -> None:
         self._database = database
@@ -94,7 +99,10 @@ class Fates:
     async def log_starts_moved(
         self, connection: AsyncConnection, before: Mapping[Key, int | None]
     ) -> None:
-        """Records changes of confirmed log starts, given their previous values. Call it in the transaction that has made them."""
+        """Records changes of confirmed log starts, given their previous values.
+
+        Call it in the transaction that has made them.
+        """
 
         def moved(key: Key, row: Row[Any]) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps).at(self.earlier_ms(row))
@@ -146,7 +154,9 @@ class Fates:
         return logs
 
     async def found_on_disks(self, connection: AsyncConnection, starts: Mapping[Key, int]) -> None:
-        """Records the deletions of untiered topics whose declarations a rebuild has lost, given the log starts that brokers report."""
+        """Records the deletions of untiered topics whose declarations a rebuild has lost, given the
+        log starts that brokers report.
+        """
         values = _given(starts) | {"offsets": list(starts.values())}
         logs = _by_key(await connection.execute(untiered.OF_DISKS, values))
 
@@ -159,7 +169,9 @@ class Fates:
         await self._change(connection, logs, found)
 
     async def tiering_begins(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
-        """Records that the deletions while a topic was not tiered were final, because its first segments can have those records."""
+        """Records that the deletions while a topic was not tiered were final, because its first
+        segments can have those records.
+        """
         await self._record_final(connection, untiered.OF_BOUNDS, {"topic_id": topic_id})
 
     async def tiering_ends(
@@ -169,7 +181,10 @@ class Fates:
         name: str,
         configs: Mapping[str, str],
     ) -> None:
-        """Records the grace period of the segments that now go to the trash. Forgets the declared starts that have not come about."""
+        """Records the grace period of the segments that now go to the trash.
+
+        Forgets the declared starts that have not come about.
+        """
         grace_ms = self._policy.rules().grace_ms_of(name, configs)
         await connection.execute(_SAVE_GRACE, {"topic_id": topic_id, "grace_ms": grace_ms})
         rows = await connection.execute(_WITH_STEPS, {"topic_id": topic_id})
@@ -181,11 +196,16 @@ class Fates:
         await self._change(connection, [(row.topic_id, row.partition) for row in rows], confirmed)
 
     async def kafka_tiering_begins(self, connection: AsyncConnection, keys: Sequence[Key]) -> None:
-        """The same for partitions that a broker of Apache Kafka has begun to report. Call it before `log_starts_moved`."""
+        """The same for partitions that a broker of Apache Kafka has begun to report.
+
+        Call it before `log_starts_moved`.
+        """
         await self._record_final(connection, untiered.OF_KAFKA_REPORT, _given(keys))
 
     async def copy_begins_below(self, segment: RemoteLogSegmentMetadata, log_start: int) -> None:
-        """The same if Apache Kafka's first copy has overtaken that report, given the log start that the copy has seen."""
+        """The same if Apache Kafka's first copy has overtaken that report, given the log start that
+        the copy has seen.
+        """
         values = _given([key_of(segment.topic_id_partition)])
         values |= {"offset": log_start, "broker_id": segment.broker_id}
         await self._database.write(
@@ -253,7 +273,11 @@ class Fates:
     def _after_untiered_rise(
         self, kept: KeptStart, row: Row[Any], earlier: Row[Any], after: int
     ) -> KeptStart:
-        """Records a final deletion. The records that are also in segments of an `earlier` time of tiering keep those segments' time in the trash."""
+        """Records a final deletion.
+
+        The records that are also in segments of an `earlier` time of tiering keep those segments'
+        time in the trash.
+        """
         if not earlier.is_taken:
             kept = self._after_rise(
                 kept,

@@ -22,7 +22,10 @@ from aquifer_metadata.domain.kafka_clusters import (
     StoredReport,
 )
 
-LAST_REASON: Final = "(SELECT reason FROM remote_log_segment_event e WHERE e.segment_id = s.segment_id ORDER BY sequence DESC LIMIT 1)"
+LAST_REASON: Final = (
+    "(SELECT reason FROM remote_log_segment_event e WHERE e.segment_id = s.segment_id ORDER BY "
+    "sequence DESC LIMIT 1)"
+)
 """SQL for the reason of the last event of the segment `s`. Pruning keeps that event."""
 
 # A broker measures a report only after the previous one was answered.
@@ -254,7 +257,9 @@ class SqlKafkaClusters:
         return await self._database.write(work)
 
     async def _counts(self, topic_id: uuid.UUID) -> list[int]:
-        """Counts a topic's finished, foreign and unchecked segments, in pages so that no statement reads all of a large topic."""
+        """Counts a topic's finished, foreign and unchecked segments, in pages so that no statement
+        reads all of a large topic.
+        """
         totals, last = [0, 0, 0], (-1, 0)
         while True:
             [row] = await self._database.rows(

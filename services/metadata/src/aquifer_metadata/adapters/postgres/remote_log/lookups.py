@@ -1,7 +1,7 @@
 """Finds the finished segment that holds an offset in a leader epoch.
 
-Among several it returns the one with the highest end offset. Kafka's own manager keeps one segment per start offset and epoch, so there
-a later, shorter copy can hide the one that holds the offset.
+Among several it returns the one with the highest end offset. Kafka's own manager keeps one segment
+per start offset and epoch, so there a later, shorter copy can hide the one that holds the offset.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,7 +24,9 @@ FLOOR = """SELECT e.segment_id, e.start_offset, e.end_offset FROM remote_log_seg
   WHERE e.topic_id = {topic_id} AND e.partition = {partition} AND e.leader_epoch = {leader_epoch}
     AND e.start_offset <= {offset} AND e.referenced
   ORDER BY e.start_offset DESC LIMIT 1"""
-"""Selects the last referenced segment that begins at or before an offset. It reaches furthest, since none covers another."""
+"""Selects the last referenced segment that begins at or before an offset. It reaches furthest,
+since none covers another.
+"""
 
 _OF_QUESTION = FLOOR.format(
     topic_id="q.topic_id",

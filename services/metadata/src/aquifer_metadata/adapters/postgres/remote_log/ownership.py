@@ -71,6 +71,7 @@ class SqlSegmentOwnership:
 
         if await self._database.read(is_ours):
             raise metadata_topic.wrong_backend(
-                f"this needs segment metadata in PostgreSQL, but the cluster uses the metadata topic ({state});"
-                " see remote.log.metadata.manager.class.name, or move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
+                "this needs segment metadata in PostgreSQL, but the cluster uses the metadata "
+                f"topic ({state}); see remote.log.metadata.manager.class.name, or move it with "
+                "`aquifer metadata import --bootstrap-server HOST:PORT`"
             )

@@ -19,7 +19,9 @@ _IS_PAST_START: Final = "b.earliest_log_offset <> p.earliest_log_offset"
 
 
 def _pruning(old: str, complete_from_ms: str) -> TextClause:
-    """Builds a statement that examines a batch of entries, deletes those that `old` selects, and notes where the history now begins."""
+    """Builds a statement that examines a batch of entries, deletes those that `old` selects, and
+    notes where the history now begins.
+    """
     return text(f"""
 WITH batch AS (
   SELECT sequence, topic_id, partition, version, timestamp_ms, segment_id, to_state, delete_state, earliest_log_offset

@@ -1,4 +1,5 @@
-"""Tracks the segments that serve lookups: finished ones not covered by another in the epoch (Kafka's RemoteLogMetadataCache).
+"""Tracks the segments that serve lookups: finished ones not covered by another in the epoch
+(Kafka's RemoteLogMetadataCache).
 
 Kafka keeps the copy that was finished last unless an older one reaches further, and forgets what it
 displaced. We keep flags on everything: a copy covers another when it holds all its offsets and

@@ -52,7 +52,8 @@ FROM cluster
 """)
 
 _ADMIT: Final = text(
-    "UPDATE cluster SET admission = :admission WHERE cluster_id = :cluster_id AND admission NOT IN ('admitted', :admission)"
+    "UPDATE cluster SET admission = :admission WHERE cluster_id = :cluster_id AND admission NOT "
+    "IN ('admitted', :admission)"
 )
 _WAL_SAMPLE: Final = text("""
 SELECT cluster_id, ARRAY(
@@ -70,7 +71,8 @@ WHERE p.delete_state IS NULL AND {LAST_REASON} IS DISTINCT FROM '{ANOTHER_PLUGIN
 ORDER BY s.updated_at_ms DESC LIMIT 16
 """)
 
-# While brokers work through deleted partitions at speed, a storage service would only repeat their requests, so it waits up to an hour.
+# While brokers work through deleted partitions at speed, a storage service would only repeat their
+# requests, so it waits up to an hour.
 _BROKERS_ARE_DELETING: Final = f"""(
   SELECT count(*) >= 100 FROM (SELECT reason, timestamp_ms FROM remote_log_segment_event ORDER BY sequence DESC LIMIT 2000) e
   WHERE reason IN ('{KAFKA_TOPIC_DELETED}', '{KAFKA_TIERING_DISABLED}') AND timestamp_ms > :before_ms)"""
@@ -145,7 +147,8 @@ class SqlRemoteStore:
     async def bind(self, binding: StoreBinding, expected: StoreBinding | None) -> None:
         if not binding.location.startswith(("s3://", "gs://", "az://", "file:///")):
             raise InvalidRequestError(
-                f"invalid store location {binding.location!r}; use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file://ROOT/PREFIX"
+                f"invalid store location {binding.location!r}; use s3://BUCKET/PREFIX, "
+                "gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file://ROOT/PREFIX"
             )
         values = {
             "store_id": binding.store_id,

@@ -64,7 +64,10 @@ _VERSION = (
 
 
 def _logged(gone_segment: str) -> str:
-    """Returns SQL that logs the events and takes their versions. It sees the segments as they were before the statement."""
+    """Returns SQL that logs the events and takes their versions.
+
+    It sees the segments as they were before the statement.
+    """
     return f"""logged AS (
   INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
     broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment)

@@ -89,7 +89,9 @@ async def retire_replaced(
     *,
     keep_ms: int,
 ) -> None:
-    """Starts the deletion of the segments that a rewritten one replaces, once a manager or a rebuild has finished it."""
+    """Starts the deletion of the segments that a rewritten one replaces, once a manager or a
+    rebuild has finished it.
+    """
     if not segment.generation or segment.state is not _State.COPY_SEGMENT_FINISHED:
         return
     replaced = [
@@ -117,7 +119,10 @@ async def apply_deletion_step(
     *,
     keep_ms: int | None = None,
 ) -> None:
-    """Stores a valid step for segments of a locked partition, with versions from `version` on. `keep_ms` puts off their deletion."""
+    """Stores a valid step for segments of a locked partition, with versions from `version` on.
+
+    `keep_ms` puts off their deletion.
+    """
     values = {
         **partition_key(segments[0].topic_id_partition).values,
         **origin,

@@ -135,7 +135,10 @@ class RemoteLogWrites:
         )
 
     async def try_move_deletion(self, metadata: RemotePartitionDeleteMetadata) -> bool:
-        """Records a step of a partition's deletion if that is simple and leaves nothing to purge. After False, nothing has changed."""
+        """Records a step of a partition's deletion if that is simple and leaves nothing to purge.
+
+        After False, nothing has changed.
+        """
         values = bulk_deletion.move_values(metadata)
         return values is not None and await self._try_fast_path(
             self._fast_moves, values, metadata.topic_id_partition, None
@@ -238,7 +241,10 @@ class RemoteLogWrites:
 async def _deletion_before(
     connection: AsyncConnection, partition: Columns, values: Mapping[str, Any]
 ) -> RemotePartitionDeleteState | None:
-    """Returns the state of a partition's deletion. Late calls still see one that finished before tiering was re-enabled."""
+    """Returns the state of a partition's deletion.
+
+    Late calls still see one that finished before tiering was re-enabled.
+    """
     state = _delete_state(partition)
     if state is None and await connection.scalar(statements.DELETED_BEFORE, values):
         return _FORGOTTEN
@@ -250,7 +256,8 @@ async def _check_may_be_marked(
 ) -> None:
     """Refuses to mark a partition whose topic exists.
 
-    Deleting a topic or disabling its tiering marks it directly, so this is a broker's late report of a deletion that was undone.
+    Deleting a topic or disabling its tiering marks it directly, so this is a broker's late report
+    of a deletion that was undone.
     """
     if await connection.scalar(statements.TOPIC_EXISTS, values):
         raise InvalidStateTransitionError(

@@ -1,8 +1,9 @@
 """Deletes the last rows of deleted topics, which also removes their ids from the cluster manifest.
 
-Until then those rows refuse late copies, and keep a rebuild from adopting what is left of a topic. They go once the history has ended
-and nothing is left: no segment, no entry in the trash, no log in the journal, and no WAL file or mirror object of that time.
-A broker's disk can return at any time, so the cluster keeps the time of the last forgotten deletion; see `select_topics`.
+Until then those rows refuse late copies, and keep a rebuild from adopting what is left of a topic.
+They go once the history has ended and nothing is left: no segment, no entry in the trash, no log in
+the journal, and no WAL file or mirror object of that time. A broker's disk can return at any time,
+so the cluster keeps the time of the last forgotten deletion; see `select_topics`.
 """
 
 import uuid
@@ -32,7 +33,8 @@ _KAFKA_TOPICS_AT_ONCE: Final = 100
 _MARGIN_MS: Final = 3_600_000
 """Covers the clock of the manager that dated a deletion, and brokers that had not heard of it."""
 
-# WAL epochs are times. Files and mirror objects are deleted by epoch, so any topic's chunk keeps the batches of a deleted one.
+# WAL epochs are times. Files and mirror objects are deleted by epoch, so any topic's chunk keeps
+# the batches of a deleted one.
 _CLEAN_BEFORE: Final = text(f"""
 SELECT least(least(:now_ms, {DATABASE_NOW_MS}) - :kept_ms, least((SELECT min(floor) FROM journal_shard),
   (SELECT min(first_wal_epoch) FROM coordinated_chunk), (SELECT min(epoch) FROM wal_file)) - {_MARGIN_MS})
@@ -101,9 +103,12 @@ class TopicForgetting:
         self._absent: set[uuid.UUID] = set()
 
     async def forget(self) -> int:
-        """Forgets the topics that are due, and returns their number. Call it after pruning the history, which leaves it few events.
+        """Forgets the topics that are due, and returns their number.
 
-        A topic of Apache Kafka must be absent at two successive calls, because a broker that is starting names no topics.
+        Call it after pruning the history, which leaves it few events.
+
+        A topic of Apache Kafka must be absent at two successive calls, because a broker that is
+        starting names no topics.
         """
         if (before_ms := await self._database.snapshot(self._clean_before_ms)) is None:
             return 0

@@ -29,7 +29,9 @@ _OWN: Final = "(x.topic_id, x.partition) = (p.topic_id, p.partition)"
 
 
 def uncompacted_for_ms(configs: str, segments: str) -> str:
-    """Returns SQL for `DeletedSegment.uncompacted_for_ms`, given SQL for a topic's configs and a condition on the segments `x`."""
+    """Returns SQL for `DeletedSegment.uncompacted_for_ms`, given SQL for a topic's configs and a
+    condition on the segments `x`.
+    """
     return f"""CASE WHEN {configs} ->> 'cleanup.policy' LIKE '%compact%' THEN (
     SELECT greatest(0, {DATABASE_NOW_MS} - min(created_at_ms)) FROM remote_log_segment x
     WHERE {segments} AND coalesce((rewrite ->> 'compacted_below')::bigint, 0) <= end_offset) ELSE 0 END"""

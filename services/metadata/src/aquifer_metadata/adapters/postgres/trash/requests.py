@@ -67,7 +67,8 @@ INSERT INTO trash_request VALUES (:topic_id, :new_name, :topic, :request, :is_op
 ON CONFLICT (topic_id, new_name) DO UPDATE SET (topic, request, is_open, updated_ms, unserved_id)
   = (excluded.topic, excluded.request, excluded.is_open, excluded.updated_ms, excluded.unserved_id)
 """)
-# Only its row hides an unfinished topic from read replicas. `Fates` needs a row for as long as what it has taken would have been kept.
+# Only its row hides an unfinished topic from read replicas. `Fates` needs a row for as long as what
+# it has taken would have been kept.
 _PRUNE: Final = text(f"""
 DELETE FROM trash_request WHERE NOT is_open AND updated_ms < {DATABASE_NOW_MS} - greatest({trash.DEFAULT_GRACE_MS}, CAST(:grace_ms AS bigint))
   AND NOT EXISTS (SELECT FROM remote_log_segment WHERE topic_id = unserved_id)
@@ -159,8 +160,10 @@ class SqlTrashRequests:
                     options = f"--topic-id={from_uuid(unserved_id)} --heal"
                     _fail(
                         request,
-                        f"topic {request.restore.name!r} was erased from the trash during its restore, and with it the records that it had taken;"
-                        f" `aquifer scrub {shell_arguments(request.restore.name, 'N', options=options)}` removes what is left of partition N",
+                        f"topic {request.restore.name!r} was erased from the trash during its "
+                        "restore, and with it the records that it had taken; `aquifer scrub "
+                        f"{shell_arguments(request.restore.name, 'N', options=options)}` removes "
+                        "what is left of partition N",
                     )
                 elif is_ready:
                     await self._serve(connection, request, unserved_id)
@@ -175,7 +178,10 @@ class SqlTrashRequests:
     async def _serve(
         self, connection: AsyncConnection, request: TrashRequest, topic_id: uuid.UUID
     ) -> None:
-        """Creates the topic for broker nodes. Read replicas of Apache Kafka only need the request to say that it is served."""
+        """Creates the topic for broker nodes.
+
+        Read replicas of Apache Kafka only need the request to say that it is served.
+        """
         restore = request.restore
         if not restore.target.kafka_cluster_id:
             new = NewTopic(name=restore.name, topic_id=from_uuid(topic_id))

@@ -48,7 +48,8 @@ _CONFIGS: Final = {
     EXPIRATION_PAUSED: "true",
 }
 
-# A rebuilt database has forgotten the owners of deleted topics. Without broker nodes, its only Apache Kafka cluster has them.
+# A rebuilt database has forgotten the owners of deleted topics. Without broker nodes, its only
+# Apache Kafka cluster has them.
 _KAFKA_CLUSTER: Final = text("""
 SELECT coalesce((SELECT cluster_id FROM kafka_topic WHERE topic_id = :source), (
   SELECT min(cluster_id) FROM kafka_broker WHERE NOT EXISTS (SELECT FROM broker) AND NOT EXISTS (SELECT FROM topic)
@@ -141,8 +142,9 @@ class SqlReservations:
         _refuse_taken(await connection.scalar(query))
         if not await connection.scalar(_HAS_NODES):
             raise PreconditionError(
-                "nothing could serve the segments, so they stay in the trash: no broker node has registered, and no Apache Kafka"
-                " cluster is known to own them. If Kafka keeps its segment metadata itself, start a broker node and repeat"
+                "nothing could serve the segments, so they stay in the trash: no broker node has "
+                "registered, and no Apache Kafka cluster is known to own them. If Kafka keeps its "
+                "segment metadata itself, start a broker node and repeat"
             )
         count = max(least, await connection.scalar(_SOURCE_PARTITIONS, values))
         if not 0 < count <= self.max_partitions:

@@ -83,7 +83,9 @@ class KeptTopic:
     saved: Sequence[Mapping[str, Any]]
 
     def configs_for(self, given: NewTopic) -> dict[str, str]:
-        """Returns the configs with which a request restores it. Its expiration is paused, because its retention may have run out meanwhile.
+        """Returns the configs with which a request restores it.
+
+        Its expiration is paused, because its retention may have run out meanwhile.
 
         Raises:
             InvalidConfigurationError: The request changes its kind.
@@ -105,14 +107,20 @@ class KeptTopic:
         """
         refused = partial(InvalidRequestError, metadata={"topic": given.name})
         if 0 <= (len(given.assignments) or given.num_partitions) < len(partitions):
-            cause = f"topic id {given.topic_id} had {len(partitions)} partitions; create enough partitions to include them, or leave the count out"
+            cause = (
+                f"topic id {given.topic_id} had {len(partitions)} partitions; create enough "
+                "partitions to include them, or leave the count out"
+            )
             raise refused(cause, reason=ErrorReason.INVALID_PARTITIONS)
         moves = (
             {*given.assignments.get(e.partition, e.replicas)} != {*e.replicas} for e in partitions
         )
         is_resized = given.replication_factor not in (-1, partitions[0].replication_factor)
         if not is_coordinated(self.configs) and (is_resized or any(moves)):
-            cause = f"topic id {given.topic_id} returns to the brokers that have its logs; leave the replicas out, and reassign it afterwards"
+            cause = (
+                f"topic id {given.topic_id} returns to the brokers that have its logs; leave the "
+                "replicas out, and reassign it afterwards"
+            )
             raise refused(cause, reason=ErrorReason.INVALID_REPLICATION_FACTOR)
 
     def replicas_among(self, known: Collection[int]) -> list[tuple[int, ...]]:
@@ -140,11 +148,14 @@ async def known_brokers(connection: AsyncConnection) -> set[int]:
 async def partitions_of(
     connection: AsyncConnection, kept: KeptTopic, factory: PartitionFactory
 ) -> tuple[PartitionInfo, ...]:
-    """Returns the partitions that a topic has, or would get from `hide`. Those return to their brokers, in epochs above the old ones.
+    """Returns the partitions that a topic has, or would get from `hide`.
+
+    Those return to their brokers, in epochs above the old ones.
 
     Raises:
         InvalidRequestError: No broker can take a partition whose own are gone.
-        PreconditionError: Remote data of the topic is being deleted, or nothing tells where its logs ended.
+        PreconditionError: Remote data of the topic is being deleted, or nothing tells where its
+            logs ended.
     """
     if not kept.saved:
         (hidden,) = await load_hosted_topics(connection, [kept.topic_id])
@@ -168,7 +179,9 @@ async def partitions_of(
 
 
 def _returned(new: PartitionInfo, saved: Mapping[str, Any], *, has_replicas: bool) -> PartitionInfo:
-    """Leaves a partition without a leader until its replicas have compared their logs, since any of them may have lost records."""
+    """Leaves a partition without a leader until its replicas have compared their logs, since any of
+    them may have lost records.
+    """
     if not saved:
         return new
     leader_epoch = max(new.leader_epoch, saved["leader_epoch"] + 1)

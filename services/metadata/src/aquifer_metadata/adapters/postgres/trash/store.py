@@ -195,12 +195,18 @@ class SqlTrashStore:
             await self._release(_NAMED, {"topic_ids": ids[page], "times": times[page]})
 
     async def release_due(self) -> None:
-        """Releases the topics whose grace period has ended by this clock and by the database's. Safe on several replicas at once."""
+        """Releases the topics whose grace period has ended by this clock and by the database's.
+
+        Safe on several replicas at once.
+        """
         while await self._database.rows(text(_DUE), values := {"now_ms": self._clock.now_ms()}):
             await self._release(_DUE, values)
 
     async def hide_saved(self) -> None:
-        """Hides the topics that a rebuild has left saved, as soon as the cluster can host them. Stored by 0.5.0: every topic in the trash."""
+        """Hides the topics that a rebuild has left saved, as soon as the cluster can host them.
+
+        Stored by 0.5.0: every topic in the trash.
+        """
         saved = [row.topic_id for row in await self._database.rows(_SAVED)]
         self._hide_at_s = {key: self._hide_at_s.get(key, 0.0) for key in saved}
         for topic_id in saved:
@@ -264,9 +270,10 @@ class SqlTrashStore:
             await remove_partitions(changes, hidden, tiered, now_ms=now_ms, trace_id=trace_id)
             mark = partial(mark_topic, connection, tiered=False, now_ms=now_ms, trace_id=trace_id)
             for row in gone:
-                # A rebuild or a restore may have recorded segments since the deletion, and an interrupted restore may have stored
-                # some without recording them. The marks prove to a scrub and a rebuild that those are unwanted.
-                # They also release the WAL files of partitions without a segment, of which a rebuild has no rows.
+                # A rebuild or a restore may have recorded segments since the deletion, and an
+                # interrupted restore may have stored some without recording them. The marks prove
+                # to a scrub and a rebuild that those are unwanted. They also release the WAL files
+                # of partitions without a segment, of which a rebuild has no rows.
                 count = row.partitions if row.is_tiered or row.restored_from else 0
                 if count or (row.partitions and row.is_remote):
                     await mark(row.topic_id, row.name, partitions=count)

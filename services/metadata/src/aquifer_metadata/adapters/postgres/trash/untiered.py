@@ -1,12 +1,15 @@
 """The queries for deletions while a topic is not tiered.
 
-Such a deletion is final, but the segments of an earlier time of tiering keep their time in the trash. So each query returns, for each log:
+Such a deletion is final, but the segments of an earlier time of tiering keep their time in the
+trash. So each query returns, for each log:
 
 * `tiered_offset`, the offset after those segments;
-* `gone_ms` and `grace_ms`, when they went to the trash and for how long, or null if that is unknown;
+* `gone_ms` and `grace_ms`, when they went to the trash and for how long, or null if that is
+  unknown;
 * `is_taken`, whether an erasure or a restore has taken them out of it.
 
-The history of the segments has these facts. A rebuild loses the history, and saves what the trash shows in `trashed_end`.
+The history of the segments has these facts. A rebuild loses the history, and saves what the trash
+shows in `trashed_end`.
 """
 
 from typing import Final
@@ -22,7 +25,10 @@ from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 GIVEN: Final = (
     "unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) q (topic_id, partition)"
 )
-IS_FAILED_COPY: Final = f"e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE '{REBUILT} %'"
+IS_FAILED_COPY: Final = (
+    f"e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE "
+    f"'{REBUILT} %'"
+)
 """Whether the event `e`, which starts a segment's deletion, gives up a copy. Such a segment skips the trash."""
 _OWN: Final = "(x.topic_id, x.partition) = (q.topic_id, q.partition)"
 _GONE: Final = f"""LEFT JOIN trashed_end f USING (topic_id, partition), LATERAL (
@@ -48,7 +54,9 @@ FROM ({logs}) q {_GONE.format(events="true")}, LATERAL (SELECT CASE WHEN NOT EXI
 
 
 def _at_beginning(logs: str, events: str = "true") -> TextClause:
-    """`logs` has a `start_offset`, which is only an upper bound of the log start unless it `is_exact`. A purge's events do not say where segments ended."""
+    """`logs` has a `start_offset`, which is only an upper bound of the log start unless it
+    `is_exact`. A purge's events do not say where segments ended.
+    """
     return text(f"""
 SELECT q.*, {_TERMS}, gone_offset AS tiered_offset FROM ({logs}) q {_GONE.format(events=events)}, LATERAL (SELECT last_ms AS gone_ms) timed
 WHERE NOT is_purged AND (start_offset > gone_offset OR is_exact)

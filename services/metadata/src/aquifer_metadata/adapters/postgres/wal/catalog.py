@@ -35,7 +35,9 @@ _HAS_OPEN_LOSS: Final = f"""EXISTS (
     losses @> '[["{Move.END_FELL}"]]' OR EXISTS (
       SELECT FROM jsonb_array_elements(tp.resumed_at) resumed
       WHERE (resumed ->> 0)::int > b.leader_epoch AND (resumed ->> 1)::bigint < b.end_offset)))"""
-"""Whether the log of the partition `tp` has lost records at its end, and nobody has accepted that. WAL files may be their only copy."""
+"""Whether the log of the partition `tp` has lost records at its end, and nobody has accepted that.
+WAL files may be their only copy.
+"""
 
 _ADD: Final = text(f"""
 WITH added AS (
@@ -208,7 +210,9 @@ class SqlWalCatalog:
 
 
 def pin_reason(row: Row[Any]) -> PinReason:
-    """Returns why a partition pins files, from its `leader`, `delete_state`, `is_in_trash`, `paused`, and whether its oldest pin is `recent`."""
+    """Returns why a partition pins files, from its `leader`, `delete_state`, `is_in_trash`,
+    `paused`, and whether its oldest pin is `recent`.
+    """
     if row.leader is None:
         is_deleted = row.delete_state is not None or row.is_in_trash
         return PinReason.TOPIC_DELETING if is_deleted else PinReason.UNKNOWN_TOPIC

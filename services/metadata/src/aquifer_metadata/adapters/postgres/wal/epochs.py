@@ -11,7 +11,8 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import cluster, journal_shard, topic, wal_file
 
-# The files of a deleted coordinated topic are recorded nowhere, and still wait for the floor. The key is a literal, for its index.
+# The files of a deleted coordinated topic are recorded nowhere, and still wait for the floor. The
+# key is a literal, for its index.
 _IN_USE: Final = (
     exists(wal_file.select())
     | exists(journal_shard.select())

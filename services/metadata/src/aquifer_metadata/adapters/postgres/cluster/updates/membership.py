@@ -110,7 +110,9 @@ class MembershipChanges:
 
 
 def may_move_partitions(before: Sequence[BrokerInfo], after: Sequence[BrokerInfo]) -> bool:
-    """Whether brokers have changed in more than whom they miss and what they offer, which must not wait for a pass over all partitions."""
+    """Whether brokers have changed in more than whom they miss and what they offer, which must not
+    wait for a pass over all partitions.
+    """
     old, new = (
         [reduce(BrokerInfo.with_feature_values, _MERE_NEWS, broker) for broker in brokers]
         for brokers in (before, after)

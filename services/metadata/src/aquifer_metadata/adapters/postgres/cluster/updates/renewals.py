@@ -52,7 +52,8 @@ class Renewals:
     async def renew(self, broker_id: int, broker_epoch: int) -> RenewedLease | None:
         """Renews a lease; None if it has ended, or its row is locked.
 
-        A renewal that has arrived is written even if its caller stops waiting, since that is the fault of a slow service.
+        A renewal that has arrived is written even if its caller stops waiting, since that is the
+        fault of a slow service.
         """
 
         async def work() -> RenewedLease | None:

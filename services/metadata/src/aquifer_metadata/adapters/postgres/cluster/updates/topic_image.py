@@ -52,7 +52,9 @@ _LISTINGS: Final = (
 
 
 class _Stamp(NamedTuple):
-    """Who wrote a topic's rows: `own` stands for its configs and gaps, and `writers` follow the partitions' `numbers`."""
+    """Who wrote a topic's rows: `own` stands for its configs and gaps, and `writers` follow the
+    partitions' `numbers`.
+    """
 
     own: str
     numbers: Sequence[int]

@@ -28,5 +28,8 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    """Leaves the columns, which releases before 0.4.0 ignore. The bucket keeps its generations, so they must never start again."""
+    """Leaves the columns, which releases before 0.4.0 ignore.
+
+    The bucket keeps its generations, so they must never start again.
+    """
     op.drop_table("older_process")

@@ -1,4 +1,6 @@
-"""Deleted topics that can be restored, the default grace period, and topics restored for Apache Kafka's read replicas."""
+"""Deleted topics that can be restored, the default grace period, and topics restored for Apache
+Kafka's read replicas.
+"""
 
 import sqlalchemy as sa
 from alembic import op

@@ -1,7 +1,8 @@
-"""Puts the journal's head and the database position into their primary keys, so that an open snapshot does not slow their updates.
+"""Puts the journal's head and the database position into their primary keys, so that an open
+snapshot does not slow their updates.
 
-Release 0.4.0 and earlier go on working: a trigger keeps each shard to one row, and their queries of `database_position` include
-the table that inherits from it.
+Release 0.4.0 and earlier go on working: a trigger keeps each shard to one row, and their queries of
+`database_position` include the table that inherits from it.
 """
 
 from alembic import op
@@ -9,7 +10,8 @@ from alembic import op
 revision: str = "0029"
 down_revision: str | None = "0028"
 
-# Acts as ON CONFLICT DO NOTHING on the column that its argument names. Keys share 256 locks, so a bulk insert cannot exhaust them.
+# Acts as ON CONFLICT DO NOTHING on the column that its argument names. Keys share 256 locks, so a
+# bulk insert cannot exhaust them.
 _INSERT_ONCE = """
 CREATE FUNCTION insert_once() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE is_new boolean;

@@ -1,4 +1,6 @@
-"""Indexes transactional ids for timeouts and expiry, and puts their version into the primary key, as 0029 did for the journal's head."""
+"""Indexes transactional ids for timeouts and expiry, and puts their version into the primary key,
+as 0029 did for the journal's head.
+"""
 
 from alembic import op
 
@@ -18,7 +20,8 @@ def upgrade() -> None:
     build_index(f"{_TABLE}_finished", _TABLE, ["updated_ms"], f"NOT ({_UNFINISHED})")
     _key_by("transactional_id", "version")
     op.execute(
-        f"CREATE TRIGGER insert_once BEFORE INSERT ON {_TABLE} FOR EACH ROW EXECUTE FUNCTION insert_once('transactional_id')"
+        f"CREATE TRIGGER insert_once BEFORE INSERT ON {_TABLE} FOR EACH ROW EXECUTE FUNCTION "
+        "insert_once('transactional_id')"
     )
 
 

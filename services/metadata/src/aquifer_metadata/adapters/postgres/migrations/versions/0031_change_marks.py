@@ -57,8 +57,9 @@ def upgrade() -> None:
         for table in tables:
             for event in ("DELETE",) if table in _ONLY_DELETIONS else _ALL:
                 op.execute(
-                    f"CREATE TRIGGER mark_{event} AFTER {event} ON {table}"
-                    f" REFERENCING {'OLD' if event == 'DELETE' else 'NEW'} TABLE AS changed EXECUTE FUNCTION mark_{subject}()"
+                    f"CREATE TRIGGER mark_{event} AFTER {event} ON {table} REFERENCING "
+                    f"{'OLD' if event == 'DELETE' else 'NEW'} TABLE AS changed EXECUTE FUNCTION "
+                    f"mark_{subject}()"
                 )
             op.execute(
                 f"CREATE TRIGGER mark_truncate AFTER TRUNCATE ON {table} EXECUTE FUNCTION mark_horizon()"

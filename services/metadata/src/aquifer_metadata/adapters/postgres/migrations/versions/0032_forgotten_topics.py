@@ -1,4 +1,6 @@
-"""Lets deleted topics be forgotten and found by their time, finds paused topics, and bounds a partition's highest offsets."""
+"""Lets deleted topics be forgotten and found by their time, finds paused topics, and bounds a
+partition's highest offsets.
+"""
 
 import sqlalchemy as sa
 from alembic import op

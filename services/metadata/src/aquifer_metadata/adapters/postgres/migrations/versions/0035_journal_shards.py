@@ -1,7 +1,9 @@
-"""Each partition's shard, each shard's load, the shards that a coordinator wants, and the release of an older process.
+"""Each partition's shard, each shard's load, the shards that a coordinator wants, and the release
+of an older process.
 
-The defaults are what release 0.4.0 and earlier mean by the rows that they write. Their services would export manifests and
-restore topics without shards, and a pooler hides them. A trigger therefore records them, or refuses them once there is a second shard.
+The defaults are what release 0.4.0 and earlier mean by the rows that they write. Their services
+would export manifests and restore topics without shards, and a pooler hides them. A trigger
+therefore records them, or refuses them once there is a second shard.
 """
 
 import sqlalchemy as sa
@@ -32,8 +34,9 @@ def create_triggers() -> None:
     op.execute(_CHECK_KNOWS_SHARDS)
     for table, counter in _COUNTERS.items():
         op.execute(
-            f"CREATE TRIGGER check_knows_shards AFTER UPDATE ON {table} FOR EACH ROW WHEN (NEW.{counter} > OLD.{counter}"
-            " AND current_setting('aquifer.knows_shards', true) IS DISTINCT FROM 'on') EXECUTE FUNCTION check_knows_shards()"
+            f"CREATE TRIGGER check_knows_shards AFTER UPDATE ON {table} FOR EACH ROW WHEN "
+            f"(NEW.{counter} > OLD.{counter} AND current_setting('aquifer.knows_shards', true) IS "
+            "DISTINCT FROM 'on') EXECUTE FUNCTION check_knows_shards()"
         )
 
 

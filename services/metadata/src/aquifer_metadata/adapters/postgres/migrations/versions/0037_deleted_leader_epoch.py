@@ -34,7 +34,10 @@ def downgrade() -> None:
 
 
 def _highest_remembered_epoch() -> int:
-    """The highest leader epoch that a transaction coordinator has stored. Nothing else is known of topics deleted earlier."""
+    """The highest leader epoch that a transaction coordinator has stored.
+
+    Nothing else is known of topics deleted earlier.
+    """
     query = sa.text("SELECT last_ended FROM transaction_log").execution_options(yield_per=1000)
     with op.get_bind().execute(query) as rows:
         epochs = (epoch for (record,) in rows for (epoch,) in _LEADER_EPOCH.iter_unpack(record))

@@ -18,7 +18,8 @@ def upgrade() -> None:
     )
     for event, rows in (("INSERT", "NEW"), ("UPDATE", "NEW"), ("DELETE", "OLD")):
         op.execute(
-            f"CREATE TRIGGER mark_{event} AFTER {event} ON kept_start REFERENCING {rows} TABLE AS changed EXECUTE FUNCTION mark_topic()"
+            f"CREATE TRIGGER mark_{event} AFTER {event} ON kept_start REFERENCING {rows} TABLE AS "
+            "changed EXECUTE FUNCTION mark_topic()"
         )
     op.execute(
         "CREATE TRIGGER mark_truncate AFTER TRUNCATE ON kept_start EXECUTE FUNCTION mark_horizon()"

@@ -1,7 +1,9 @@
-"""Fences group coordinators whenever a withdrawal moves groups, even if a service of release 0.6.0 records the change.
+"""Fences group coordinators whenever a withdrawal moves groups, even if a service of release 0.6.0
+records the change.
 
-The change counts as a registration that is gone, so that no earlier view may write to a group. The end of a lease counts too while
-a broker has withdrawn, because that one's groups move when the last broker of release 0.6.0 leaves.
+The change counts as a registration that is gone, so that no earlier view may write to a group. The
+end of a lease counts too while a broker has withdrawn, because that one's groups move when the last
+broker of release 0.6.0 leaves.
 """
 
 from alembic import op

@@ -1,4 +1,6 @@
-"""Names the topic of a kept start, because after a rebuild no other row may be left of a topic that Apache Kafka has deleted."""
+"""Names the topic of a kept start, because after a rebuild no other row may be left of a topic that
+Apache Kafka has deleted.
+"""
 
 import sqlalchemy as sa
 from alembic import op

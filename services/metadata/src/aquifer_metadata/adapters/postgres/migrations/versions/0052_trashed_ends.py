@@ -6,7 +6,8 @@ from alembic import op
 revision: str = "0052"
 down_revision: str | None = "0051"
 
-# A rebuild of the last day has not recorded them. The end of tiering has raised each log's bound to the end of its segments or beyond.
+# A rebuild of the last day has not recorded them. The end of tiering has raised each log's bound to
+# the end of its segments or beyond.
 _AFTER_RECENT_REBUILD = """
 INSERT INTO trashed_end
 SELECT topic_id, partition, start_offset, number / 1000, 86400000 FROM partition_bounds b, ONLY database_position

@@ -1,4 +1,7 @@
-"""Watches many partitions for one caller. It keeps a cursor for each, and reads changes only when the caller can take them."""
+"""Watches many partitions for one caller.
+
+It keeps a cursor for each, and reads changes only when the caller can take them.
+"""
 
 import asyncio
 import uuid
@@ -60,7 +63,10 @@ class _Partition:
 
 
 class _Watch:
-    """Implements `SegmentWatch`. A partition with more to read goes to the end of its queue, so a large one delays no other."""
+    """Implements `SegmentWatch`.
+
+    A partition with more to read goes to the end of its queue, so a large one delays no other.
+    """
 
     def __init__(self, shared: SqlSegmentWatches) -> None:
         self._shared = shared
@@ -106,7 +112,8 @@ class _Watch:
 
     async def read(self) -> list[PartitionUpdate]:
         if not (self._changed or self._loading):
-            # An empty response says that nothing has changed, and would keep the caller from a replica that knows better.
+            # An empty response says that nothing has changed, and would keep the caller from a
+            # replica that knows better.
             await self._shared.poll.check()
         pages = self._shared.pages
         changes = await self._turn(self._changed, pages.changes)

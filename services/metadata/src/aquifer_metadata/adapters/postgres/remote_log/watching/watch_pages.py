@@ -150,7 +150,9 @@ def _after_changes(asked: Asked, page: Sequence[Columns], has_more: bool) -> Par
 
 
 def _after_load(asked: Asked, page: Sequence[Columns], has_more: bool) -> PartitionUpdate:
-    """A segment that changes between two pages is in neither, so the partition catches up only with the history after them."""
+    """A segment that changes between two pages is in neither, so the partition catches up only with
+    the history after them.
+    """
     last = page[-1]
     version = asked.cursor.version if asked.cursor else last["current"]
     changes = [
