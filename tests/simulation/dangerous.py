@@ -14,7 +14,7 @@ aquifer_metadata.adapters.postgres.recovery aquifer_metadata.adapters.postgres.r
 aquifer_metadata.adapters.postgres.remote_log.fates aquifer_metadata.adapters.postgres.remote_log.purging
 aquifer_metadata.adapters.postgres.remote_log.replacements aquifer_metadata.adapters.postgres.trash
 aquifer_metadata.domain.kept_start aquifer_metadata.domain.recovery aquifer_metadata.domain.trash
-aquifer_rpc.rebuild
+aquifer_client.rebuild
 aquifer_storage.adapters.trash aquifer_storage.domain.maintenance.bulk_deleter aquifer_storage.domain.maintenance.leftover_sweeper
 aquifer_storage.domain.maintenance.stalled_deletions aquifer_storage.domain.trash aquifer_storage.domain.write.segment_deleter
 """
@@ -58,8 +58,8 @@ UNREACHED = {
     "transaction or a compaction at the gap. The missing objects are chosen by chance, and so "
     "meet few of those combinations.": """
         *.journal.takeover:* *.stand_ins:StandIns.store *.stand_ins:read_pages *.journal.log_sources:LogSources.has_journal
-        *.journal.rebuild:_Rebuild._read_tiered_state aquifer_rpc.rebuild.late_segments:* aquifer_rpc.rebuild.plan:plan_partition
-        aquifer_rpc.rebuild.plan:_action_for_unused *.segment_choice:choose_segments *.segment_choice:_unsafe
+        *.journal.rebuild:_Rebuild._read_tiered_state aquifer_client.rebuild.late_segments:* aquifer_client.rebuild.plan:plan_partition
+        aquifer_client.rebuild.plan:_action_for_unused *.segment_choice:choose_segments *.segment_choice:_unsafe
         *.log_restoration:_restart_after_loss *.remote_part:fetch_leader_epochs""",
     "They need a rebuild that finds a topic in neither a manifest nor a backup, or has no manifest at all."
     " Unless the database is protected, a creation is acknowledged only once a manifest has it.": """

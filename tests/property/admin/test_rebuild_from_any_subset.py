@@ -6,10 +6,10 @@ from dataclasses import dataclass, replace
 import builders
 import pytest
 from aquifer.common.v1.segment_pb2 import StoredSegment
+from aquifer_client.rebuild.plan import Action, find_gaps, plan_partition
 from aquifer_core.segment import RemoteLogSegmentMetadata, SegmentRewrite
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.convert import segment_metadata_to_pb
-from aquifer_rpc.rebuild.plan import Action, find_gaps, plan_partition
 
 PARTITION = builders.topic_id_partition("t")
 

@@ -227,7 +227,7 @@ BUGS = (
     Bug(
         name="rebuild-drops-kafka-segments",
         description="A rebuild beside Apache Kafka takes a segment for redundant if a later one has its leader epoch.",
-        module="aquifer_rpc.rebuild.plan",
+        module="aquifer_client.rebuild.plan",
         old="without([epochs[epoch]], later[epoch])",
         new="not later[epoch]",
         rule=1,

@@ -19,9 +19,9 @@ import pytest
 import pytest_asyncio
 from aquifer_broker.diskless import telemetry, upkeep
 from aquifer_broker.diskless.coordinated import followed_logs
+from aquifer_broker.hosting import selector
 from aquifer_broker.log.diskless.batches import WalBatches
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_broker.replication import selector
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.errors import NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches

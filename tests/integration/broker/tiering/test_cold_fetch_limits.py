@@ -8,9 +8,9 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch.remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.budget import ResponseBudget
-from aquifer_broker.replication.partition import Partition
 from aquifer_core.formats.batches.record_batch import iter_batches
 from fixtures.broker.tiered_broker import TieredBroker, fill
 from fixtures.polling import eventually

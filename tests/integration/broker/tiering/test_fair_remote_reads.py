@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.values import FetchIsolation
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.tiering.reads.interface import RemoteRead, RemoteReadRequest
 from aquifer_core.errors import QuotaExceededError
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from fixtures.broker.tiered_broker import TieredBroker, fill

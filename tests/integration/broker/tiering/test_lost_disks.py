@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.recovery.remote_check import REMOTE_CHECK_NAME
 from aquifer_broker.log.values import FetchIsolation
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.tiering.reads.interface import RemoteRead, RemoteReadRequest
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.formats.batches.record_batch import iter_batches

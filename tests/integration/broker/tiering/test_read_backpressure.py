@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from aquifer_broker.handlers.hot_traffic import HotTraffic
-from aquifer_broker.handlers.remote_log import RemoteReadRequest
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.values import FetchIsolation
-from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
+from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
+from aquifer_broker.tiering.reads.interface import RemoteReadRequest
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from fixtures.broker.tiered_broker import TieredBroker, fill
 from fixtures.polling import eventually

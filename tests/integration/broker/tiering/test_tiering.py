@@ -3,9 +3,9 @@ import asyncio
 import pytest
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
-from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.tiering.reads.interface import RemoteRead, RemoteReadRequest
 from aquifer_core.errors import (
     NotLeaderError,
     OffsetOutOfRangeError,

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from aquifer_broker.handlers.remote_log import RemoteReadRequest
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.values import FetchIsolation
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.tiering.reads.interface import RemoteReadRequest
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.options import StorageOptions

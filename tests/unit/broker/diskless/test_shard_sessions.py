@@ -10,8 +10,8 @@ from aquifer_broker.diskless.committer import ProduceOptions
 from aquifer_broker.diskless.coordinated.shards import ShardSessions
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter, WriteRequest
+from aquifer_broker.hosting.tail_readers import TailReaders
 from aquifer_broker.log.waiters import LogWaiters
-from aquifer_broker.replication.tail_readers import TailReaders
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
 from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.concurrency.task_owner import TaskOwner

@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.tail.remote_only import TieredEnd
 from aquifer_broker.read_replica.damage import DamagedPartitions
 from aquifer_broker.read_replica.log_ends import SourceLogEnds
 from aquifer_broker.read_replica.partitions import SourcePartitions
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.leader_epoch import LeaderEpochEntry

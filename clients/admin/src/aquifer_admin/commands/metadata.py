@@ -7,9 +7,9 @@ from functools import partial
 from typing import Annotated
 
 import typer
+from aquifer_client.rebuild.plan import Action, PlannedSegment, find_gaps
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.text.amounts import as_bytes
-from aquifer_rpc.rebuild.plan import Action, PlannedSegment, find_gaps
 
 from aquifer_admin.commands import metadata_topic
 from aquifer_admin.commands.metadata_topic import REFUSED_COLUMNS

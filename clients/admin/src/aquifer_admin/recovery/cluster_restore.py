@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
+from aquifer_client.rebuild.plan import PlannedSegment
 from aquifer_core.cluster_metadata.hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import (
@@ -17,7 +18,6 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.journal.logs import wal_namespace
-from aquifer_rpc.rebuild.plan import PlannedSegment
 
 from aquifer_admin.recovery.ownership import Ownership, choose_cluster, classify
 from aquifer_admin.recovery.rebuild_plan import StoredSegments

@@ -20,12 +20,12 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
 
+from aquifer_client.rebuild.plan import Action, PlannedSegment, find_losses
 from aquifer_core.cluster_metadata.gaps import Gap, without
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.health.findings import Finding
 from aquifer_rpc.convert.health import gap_from_pb
-from aquifer_rpc.rebuild.plan import Action, PlannedSegment, find_losses
 from aquifer_rpc.request_context import despite_outdated_database
 
 from aquifer_admin.health.audit import audit_database, gaps_by_partition

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from aquifer_client.rebuild.plan import PlannedSegment, find_gaps
 from aquifer_core.cluster_metadata.gaps import without
-from aquifer_rpc.rebuild.plan import PlannedSegment, find_gaps
 
 from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, RebuiltLog
 from aquifer_admin.recovery.rebuild_plan import PartitionKey, PlannedSegments

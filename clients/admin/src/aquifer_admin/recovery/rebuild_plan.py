@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from aquifer.common.v1 import segment_pb2
-from aquifer_rpc.rebuild.plan import Action, PlannedSegment
+from aquifer_client.rebuild.plan import Action, PlannedSegment
 
 from aquifer_admin.recovery.spooled_lists import SpooledLists
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1.database_service_pb2 import RestoredKafkaTopic
+from aquifer_client.rebuild.plan import PlannedSegment, plan_partition
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import (
@@ -19,7 +20,6 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.convert import tip_to_pb
-from aquifer_rpc.rebuild.plan import PlannedSegment, plan_partition
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Progress, unobserved

@@ -8,10 +8,10 @@ from typing import Final
 
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import SegmentRun
+from aquifer_client.rebuild.plan import DELETING, FINISHED, Action, PlannedSegment
 from aquifer_core.cluster_metadata.trash import REBUILT
 from aquifer_core.concurrency.fan_out import in_order
 from aquifer_core.errors import InvalidRequestError, PreconditionError
-from aquifer_rpc.rebuild.plan import DELETING, FINISHED, Action, PlannedSegment
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Advance, Progress

@@ -9,7 +9,6 @@ from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.withdrawal import Withdrawal
-from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.lag.metrics import reporting_lag
 from aquifer_broker.peers.dispatch import PeerDispatcher
@@ -21,6 +20,7 @@ from aquifer_broker.replication.departure import Departure, DepartureSettings
 from aquifer_broker.replication.manager import ReplicaManager
 from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security
+from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 
 if TYPE_CHECKING:
     from aquifer_broker.app.read_replica import ReadReplica

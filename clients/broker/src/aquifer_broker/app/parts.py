@@ -27,13 +27,13 @@ from aquifer_broker.coordination.group_configs import GroupConfigs
 from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.maintenance import LogManagerSettings
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.resources import Declare, declare_nothing
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.identity import PeerIdentity
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.isr_updater import IsrUpdater
 from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.security.components import Security

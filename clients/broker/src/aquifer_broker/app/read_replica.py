@@ -25,7 +25,6 @@ from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.keys.remote_keys import GRPC_STORAGE_MANAGER
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
-from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient, check_storage
 from aquifer_broker.read_replica.health import ReadHealth
 from aquifer_broker.read_replica.log_ends import SourceLogEnds
@@ -41,6 +40,7 @@ from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
 from aquifer_broker.tiering.reads.assembly import RemoteReading
+from aquifer_broker.tiering.reads.interface import RemoteLog
 from aquifer_broker.tiering.reads.turns import ReadTurns
 
 

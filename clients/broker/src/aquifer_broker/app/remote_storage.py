@@ -33,12 +33,11 @@ from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.storage_probe import probe_storage
 from aquifer_broker.diskless.store import PatientStore, connect_store
 from aquifer_broker.diskless.withdrawal import Dependency, Withdrawal
-from aquifer_broker.handlers.hot_traffic import HotTraffic
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.messages import RequestKind
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.zone_crossings import zone_crossings
 from aquifer_broker.tiering.conversion import Conversions
 from aquifer_broker.tiering.copy.verification import VerificationPorts
@@ -46,6 +45,7 @@ from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_broker.tiering.linked_logs import LinkedLogs
 from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
 from aquifer_broker.tiering.plugin_properties import metadata_properties, wal_store_properties
+from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 from aquifer_broker.tiering.tiering import TieringComponents
 from aquifer_broker.transactions.appender import VerifyingAppender

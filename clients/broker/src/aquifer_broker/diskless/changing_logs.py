@@ -8,7 +8,7 @@ from typing import Final
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import TopicIdPartition
 
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.hosting.partition import Partition
 
 _REVISITED: Final = 32
 

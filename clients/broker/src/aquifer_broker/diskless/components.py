@@ -34,14 +34,14 @@ from aquifer_broker.diskless.sweeps import Sweeps
 from aquifer_broker.diskless.upkeep import SegmentUpkeep
 from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.replication.follower import RemoteBootstrap
-from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
-from aquifer_broker.replication.partition import Partition
-from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 

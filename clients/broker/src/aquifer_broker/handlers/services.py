@@ -18,8 +18,7 @@ from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.diskless.windows import ProducerWindows
 from aquifer_broker.diskless.writer import WalWriter
-from aquifer_broker.handlers.hot_traffic import HotTraffic
-from aquifer_broker.handlers.remote_log import RemoteLog
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.identity import PeerIdentity
@@ -27,10 +26,11 @@ from aquifer_broker.protocol.budget import ResponseBudget
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey
 from aquifer_broker.quotas.cache import QuotaCache
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.manager import ReplicaManager
 from aquifer_broker.security.components import Security
 from aquifer_broker.share.manager import ShareManager
+from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
+from aquifer_broker.tiering.reads.interface import RemoteLog
 from aquifer_broker.transactions.components import Transactions
 
 INTERNAL_TOPICS: Final = internal_topics.INTERNAL_TOPICS

@@ -12,8 +12,8 @@ from aquifer_rpc.telemetry.setup import exports_metrics
 from opentelemetry.metrics import CallbackOptions, Observation, get_meter
 
 from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.lag.monitor import LagMonitor
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
 
 INTERVAL_S: Final = 10.0
 

@@ -12,9 +12,9 @@ from aquifer_core.cluster_metadata.lag import LagKind
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.cluster.ports import ClusterMetadata
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.lag.series import OTHER, Series, lags_by_series
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

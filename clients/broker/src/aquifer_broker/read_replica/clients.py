@@ -38,7 +38,7 @@ from aquifer_rpc.convert.read_replica import (
 )
 from aquifer_rpc.kafka_reports import replicas_of
 
-from aquifer_broker.replication.source_log import MeasuredEnd
+from aquifer_broker.hosting.source_log import MeasuredEnd
 
 if TYPE_CHECKING:
     from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (

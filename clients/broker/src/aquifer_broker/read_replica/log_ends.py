@@ -8,8 +8,8 @@ from aquifer_core.bounds.services import SOURCE_RANGES
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.hosting.read_only import ReadOnlyPartition
 from aquifer_broker.read_replica.clients import SourceClient
-from aquifer_broker.replication.read_only import ReadOnlyPartition
 
 _POLL_S: Final = 0.5
 _MAX_REPORT_AGE_S: Final = 10.0

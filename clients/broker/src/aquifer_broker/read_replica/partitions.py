@@ -17,13 +17,13 @@ from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.read_only import ReadOnlyPartition
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
 from aquifer_broker.read_replica.damage import recorded_losses, unreadable
 from aquifer_broker.read_replica.log_ends import SourceLogEnds
 from aquifer_broker.read_replica.tiered_end import TieredEnds
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.read_only import ReadOnlyPartition
 
 logger = structlog.get_logger(__name__)
 

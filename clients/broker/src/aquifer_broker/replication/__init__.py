@@ -1,1 +1,1 @@
-"""Partition replication: leader and follower state, fetching, the ISR and throttles."""
+"""Replication between brokers: fetching, changes of the ISR, and throttles."""

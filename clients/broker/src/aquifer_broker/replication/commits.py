@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.replication.replica import Replica
+from aquifer_broker.hosting.replica import Replica
 
 
 class PendingCommits:

@@ -18,10 +18,10 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import UnavailableError
 
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.messages import RequestKind
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 

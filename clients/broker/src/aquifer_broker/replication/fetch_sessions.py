@@ -15,6 +15,8 @@ from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v17.request import FetchPartition, FetchRequest
 
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.client import Client
@@ -24,8 +26,6 @@ from aquifer_broker.protocol.messages.fetch import (
     PartitionResponse,
     TopicResponse,
 )
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
 _LOG_END: Final = FetchIsolation.LOG_END

@@ -17,6 +17,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v17.response import FetchResponse, PartitionData
 
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.entities import to_uuid
@@ -24,7 +25,6 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication import metrics
 from aquifer_broker.replication.fetch_sessions import SessionKey, next_session_epoch, session_key
 from aquifer_broker.replication.follower import FollowerLog, RemoteBootstrap
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.replication.throttle import ReplicationThrottle
 

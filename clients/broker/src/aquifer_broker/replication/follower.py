@@ -10,6 +10,8 @@ from aquifer_core.errors import OffsetOutOfRangeError, StaleLeaderEpochError, Un
 from aquifer_core.formats.batches.record_batch import iter_batches
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.hosting.partition import Role
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.atomic_file import fsync_directory, fsync_path
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.disk_work import on_disk
@@ -18,8 +20,6 @@ from aquifer_broker.log.values import SYNCED_EPOCH_NAME, AppendOrigin
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_broker.replication.partition import Role
-from aquifer_broker.replication.replica import Replica
 
 _EARLIEST_LOCAL_TIMESTAMP = -4
 _BETWEEN_FLUSHES_S: Final = 1.0

@@ -11,6 +11,9 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.metadata_link import BrokerLease
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition, Role
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import Peer
@@ -22,9 +25,6 @@ from aquifer_broker.replication.follower import (
     LOCAL_START_REQUEST,
     RemoteBootstrap,
 )
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition, Role
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.settings import ReplicationSettings
 from aquifer_broker.replication.throttle import ReplicationThrottle
 

@@ -30,8 +30,6 @@ def _gauge(metric: semconv.Metric, value: Callable[[_Observed], int]) -> None:
 
 
 _BYTES: Final = _METER.create_counter(**semconv.REPLICATION_BYTES.arguments)
-_EXPANDS: Final = _METER.create_counter(**semconv.REPLICATION_ISR_EXPANDS.arguments)
-_SHRINKS: Final = _METER.create_counter(**semconv.REPLICATION_ISR_SHRINKS.arguments)
 _gauge(semconv.REPLICATION_MAX_LAG, lambda source: source.max_lag())
 _gauge(semconv.REPLICATION_UNDER_MIN_ISR, lambda source: source.under_min_isr_partitions())
 _gauge(semconv.REPLICATION_FAILED_PARTITIONS, lambda source: source.failed_partitions())
@@ -50,9 +48,3 @@ def observing(source: _Observed) -> Iterator[None]:
 def replicated(size_bytes: int) -> None:
     """Counts record bytes received from a leader."""
     _BYTES.add(size_bytes)
-
-
-def isr_changed(added: int, removed: int) -> None:
-    """Counts replicas that joined or left the ISR of a partition led here."""
-    _EXPANDS.add(added)
-    _SHRINKS.add(removed)

@@ -8,7 +8,7 @@ from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.runtime.limits import TokenBucket
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.replication.replica import Replica
+from aquifer_broker.hosting.replica import Replica
 
 
 class TransferRate:

@@ -8,8 +8,8 @@ from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.escaping import shell_word
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.selector import REFERRAL_INTERVAL_S
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.selector import REFERRAL_INTERVAL_S
 
 _MAX_TOPICS: Final = 20
 

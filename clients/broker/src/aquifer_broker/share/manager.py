@@ -18,9 +18,9 @@ from aquifer_broker.coordination.assigned.assignors import PartitionKey
 from aquifer_broker.coordination.assigned.values import GroupError
 from aquifer_broker.coordination.group_configs import GroupConfigs
 from aquifer_broker.coordination.limits import check
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.protocol.client import Client
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
 from aquifer_broker.share.partition import InitialOffset, SharePartition
 from aquifer_broker.share.window import Acknowledgement, DeliverySettings
 

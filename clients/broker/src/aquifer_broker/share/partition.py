@@ -16,7 +16,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.runtime.manifest_attempts import ManifestAttempts
 
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.share.window import DeliverySettings, DeliveryWindow
 
 logger = structlog.get_logger(__name__)

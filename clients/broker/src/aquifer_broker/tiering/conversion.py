@@ -24,9 +24,9 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.conversion_client import ConversionClient, HandOverClient, Progress
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.base import Log
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.tiering.copy.verification import Verification, VerificationPorts
 
 logger = structlog.get_logger(__name__)

@@ -16,11 +16,11 @@ from aquifer_rpc.convert.health import finding_to_pb
 
 from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.diskless.records import WalRecords
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions.hanging import HangingTransactions, OpenTransaction
 
 _PAGE: Final = 500

@@ -16,11 +16,11 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.hosting.linked import LinkedPartition
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.follower import RemoteBootstrap
-from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
-from aquifer_broker.replication.linked import LinkedPartition
-from aquifer_broker.replication.partition import Partition
 
 logger = structlog.get_logger(__name__)
 

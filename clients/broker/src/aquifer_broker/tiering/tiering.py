@@ -15,11 +15,10 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.diskless.settings import DisklessSettings
-from aquifer_broker.handlers.hot_traffic import HotTraffic
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.replication.follower import RemoteBootstrap
-from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
-from aquifer_broker.replication.partition import Partition
 from aquifer_broker.tiering.copy.broker_log_server import BrokerLogServer
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
@@ -35,6 +34,7 @@ from aquifer_broker.tiering.plugin_properties import (
 )
 from aquifer_broker.tiering.reads.assembly import RemoteReading
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
+from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
 from aquifer_broker.tiering.restore.lost_logs import LostLogs

@@ -10,9 +10,9 @@ from aquifer_core.ids import TopicIdPartition
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.errors import OutOfOrderSequenceError
 from aquifer_broker.log.values import AppendInfo
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions.coordinator import MAX_ID_BYTES
 from aquifer_broker.transactions.coordinator_client import CoordinatorClient
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors

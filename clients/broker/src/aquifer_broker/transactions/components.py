@@ -14,9 +14,9 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.coordinator import UnifiedCoordinator
 from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.peers.client import PeerClient
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions import metrics
 from aquifer_broker.transactions.appender import VerifyingAppender
 from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers

@@ -9,10 +9,10 @@ from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transac
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.changed_logs import ChangedLogs
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions import lost_markers
 from aquifer_broker.transactions.last_ended import Ended, LastEnded, producers_that_missed
 from aquifer_broker.transactions.markers import MarkerWriter

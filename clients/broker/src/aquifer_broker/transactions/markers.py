@@ -28,14 +28,14 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.errors import InvalidProducerEpochError
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.replication.commits import PendingCommits
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
 from aquifer_broker.transactions.last_ended import Ended, LastEnded, Missed, Position
 from aquifer_broker.transactions.lost_markers import Fate, fate_of, open_position

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer_client.rebuild.late_files import is_late
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream
-from aquifer_rpc.rebuild.late_files import is_late
 
 from aquifer_manager.domain.wal_epochs import ListedFiles
 

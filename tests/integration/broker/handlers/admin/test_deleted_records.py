@@ -7,9 +7,9 @@ from typing import Any, Final, cast
 
 from aquifer_broker.handlers.admin.records import DeleteRecordsHandler
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.pacing import Pace
-from aquifer_broker.replication.partition import Partition
 from aquifer_core.formats.batches.record_batch import iter_batches
 from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.logs import client_batch

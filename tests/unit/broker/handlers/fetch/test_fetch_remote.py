@@ -6,9 +6,9 @@ from typing import Any, cast
 import pytest
 from aquifer_broker.handlers.fetch.read import FetchTarget, PartitionRead
 from aquifer_broker.handlers.fetch.remote import read_remote
-from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.tiering.reads.interface import RemoteRead, RemoteReadRequest
 from aquifer_core.errors import ErrorReason, QuotaExceededError
 from kio.schema.errors import ErrorCode
 

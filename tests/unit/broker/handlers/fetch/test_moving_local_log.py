@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.fetch_paths import ManagerFetchPath
+from aquifer_broker.tiering.reads.interface import RemoteReadRequest
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog

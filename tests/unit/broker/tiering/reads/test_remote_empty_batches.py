@@ -4,11 +4,11 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, ManagerFetchPath
+from aquifer_broker.tiering.reads.interface import RemoteReadRequest
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.reads.stall_detection import StallDetector

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import builders
 import pytest
-from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.fetch_paths import FetchedRecords
+from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_core.errors import (

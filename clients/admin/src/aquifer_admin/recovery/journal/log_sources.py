@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import chain, takewhile
 from typing import Final
 
+from aquifer_client.rebuild.plan import PlannedSegment
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.formats.batches.record_batch import RecordBatch
@@ -14,7 +15,6 @@ from aquifer_core.journal.entries import Kind, batch_of, offset_of
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.producers.state import ProducerState
-from aquifer_rpc.rebuild.plan import PlannedSegment
 
 from aquifer_admin.recovery.journal.holes import Passed, find_passed, split_at_log_start
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay

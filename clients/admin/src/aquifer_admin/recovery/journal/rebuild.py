@@ -11,6 +11,8 @@ from functools import partial
 from itertools import chain, groupby, islice
 from typing import Final
 
+from aquifer_client.rebuild.late_files import read_files
+from aquifer_client.rebuild.plan import PlannedSegment
 from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
 from aquifer_core.cluster_metadata.hand_over import latest_logs
 from aquifer_core.cluster_metadata.transactions import Decision
@@ -25,8 +27,6 @@ from aquifer_core.journal.shards import name_in_shard
 from aquifer_core.journal.store import JournalStore, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_rpc.convert.health import gap_from_pb
-from aquifer_rpc.rebuild.late_files import read_files
-from aquifer_rpc.rebuild.plan import PlannedSegment
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Progress

@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
+from aquifer_client.rebuild.plan import Action, PlannedSegment
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.producers.state import ProducerState
-from aquifer_rpc.rebuild.plan import Action, PlannedSegment
 
 from aquifer_admin.services.storage import Storage
 

@@ -11,7 +11,7 @@ from aquifer_core.journal.logs import log_key
 from aquifer_core.tuples import from_fields
 
 from aquifer_broker.diskless.reads.downloads import WalDownloads
-from aquifer_broker.replication.coordinated import CoordinatedPartition
+from aquifer_broker.hosting.coordinated import CoordinatedPartition
 from aquifer_broker.replication.follower import RemoteBootstrap
 
 _position: Final = from_fields(Position)

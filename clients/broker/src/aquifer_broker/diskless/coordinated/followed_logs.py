@@ -26,11 +26,11 @@ from aquifer_broker.diskless.coordinated.rereading import EntryReader
 from aquifer_broker.diskless.coordinated.session import FollowSession
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.sweeps import Sweeps
+from aquifer_broker.hosting.coordinated import CoordinatedPartition
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.waiters import LogWaiters
-from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.follower import RemoteBootstrap
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
 
 logger = structlog.get_logger(__name__)
 

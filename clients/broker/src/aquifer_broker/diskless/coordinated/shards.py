@@ -22,10 +22,10 @@ from aquifer_broker.diskless.committer import CommitResult, StoredBatch
 from aquifer_broker.diskless.coordinated.committer import CoordinatorCommitter
 from aquifer_broker.diskless.coordinated.followed_logs import FollowedLogs
 from aquifer_broker.diskless.reads.downloads import WalDownloads
-from aquifer_broker.replication.coordinated import CoordinatedPartition
+from aquifer_broker.hosting.coordinated import CoordinatedPartition
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.replication.follower import RemoteBootstrap
-from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
-from aquifer_broker.replication.partition import Partition
 
 _RESTARTS: Final = 32
 

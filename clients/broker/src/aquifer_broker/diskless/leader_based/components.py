@@ -17,10 +17,10 @@ from aquifer_broker.diskless.leader_based.committer import LeaderCommitter
 from aquifer_broker.diskless.leader_based.leader import Append, CommitHandler
 from aquifer_broker.diskless.leader_based.outbox import Outbox
 from aquifer_broker.diskless.reads.downloads import WalDownloads
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.dispatch import PeerHandler
 from aquifer_broker.peers.messages import RequestKind
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
 
 _REGISTER_DELAY_S: Final = 0.1
 

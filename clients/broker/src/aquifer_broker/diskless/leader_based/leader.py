@@ -35,13 +35,13 @@ from aquifer_broker.diskless.leader_based.messages import (
 from aquifer_broker.diskless.leader_based.outbox import Outbox
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.telemetry import TRACER
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.values import AppendInfo
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.traffic_metrics import produced
 from aquifer_broker.replication.commits import PendingCommits
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
-from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 

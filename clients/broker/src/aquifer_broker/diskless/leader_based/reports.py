@@ -2,8 +2,8 @@
 
 from aquifer_core.cluster_metadata.wal import WalReport
 
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.base import Log
-from aquifer_broker.replication.replica import Replica
 
 
 def has_unrecorded_deletion(log: Log) -> bool:

@@ -15,13 +15,13 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
 from aquifer_broker.handlers.services import INTERNAL_TOPICS, ApiHandler
+from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.read_only import ReadOnlyPartition
+from aquifer_broker.hosting.replica import Replica
+from aquifer_broker.hosting.source_log import Positions
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
-from aquifer_broker.replication.partition import Partition
-from aquifer_broker.replication.read_only import ReadOnlyPartition
-from aquifer_broker.replication.replica import Replica
-from aquifer_broker.replication.source_log import Positions
 
 logger = structlog.get_logger(__name__)
 

@@ -11,7 +11,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.cluster.topic_kind import shard_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.handlers.fetch.read import PartitionRead
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 
 
 class _CatchUp(NamedTuple):

@@ -15,10 +15,10 @@ from kio.schema.offset_for_leader_epoch.v4.response import OffsetForLeaderEpochR
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.zones import zone_of
 from aquifer_broker.handlers.services import BrokerServices, topic_key
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_broker.replication.partition import Partition
 
 _EPOCH_TIMEOUT_S: Final = 2.0
 

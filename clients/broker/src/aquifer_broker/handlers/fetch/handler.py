@@ -28,6 +28,7 @@ from aquifer_broker.handlers.fetch.session import PAUSE_EVERY, FetchSession, Ses
 from aquifer_broker.handlers.fetch.session_cache import SessionCache
 from aquifer_broker.handlers.fetch.waiting import wait_for_records
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.hosting.selector import RackConsumer
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
@@ -41,7 +42,6 @@ from aquifer_broker.protocol.messages.fetch import (
 )
 from aquifer_broker.protocol.traffic_metrics import fetched
 from aquifer_broker.replication.fetcher import FETCH_VERSION
-from aquifer_broker.replication.selector import RackConsumer
 
 # How long a slow WAL download can hide new records of other partitions.
 _DOWNLOAD_POLL_S: Final = 0.1

@@ -17,6 +17,7 @@ from aquifer_core.errors import (
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import ApiHandler
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.protocol.dispatch import Call
@@ -32,7 +33,6 @@ from aquifer_broker.protocol.messages.list_offsets import (
     PartitionResponse,
     TopicResponse,
 )
-from aquifer_broker.replication.partition import Partition
 
 logger = structlog.get_logger(__name__)
 

@@ -15,16 +15,16 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import kind_of, kind_of_log
 from aquifer_broker.handlers.fetch.forwarding import is_beyond_leader
-from aquifer_broker.handlers.remote_log import RemoteReadRequest
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.hosting.partition import Partition, Role
+from aquifer_broker.hosting.read_only import ReadOnlyPartition
+from aquifer_broker.hosting.replica import Replica
+from aquifer_broker.hosting.selector import RackConsumer
+from aquifer_broker.hosting.source_log import Positions, SourceLog
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.writer import BufferChain
-from aquifer_broker.replication.partition import Partition, Role
-from aquifer_broker.replication.read_only import ReadOnlyPartition
-from aquifer_broker.replication.replica import Replica
-from aquifer_broker.replication.selector import RackConsumer
-from aquifer_broker.replication.source_log import Positions, SourceLog
+from aquifer_broker.tiering.reads.interface import RemoteReadRequest
 
 logger = structlog.get_logger(__name__)
 

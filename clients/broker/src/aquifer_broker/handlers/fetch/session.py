@@ -9,6 +9,7 @@ from aquifer_core.bounds.services import TOPIC_NAME
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_broker.handlers.fetch.read import PartitionRead
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey
 from aquifer_broker.protocol.messages.fetch import (
@@ -19,7 +20,6 @@ from aquifer_broker.protocol.messages.fetch import (
     PartitionResponse,
     key_of,
 )
-from aquifer_broker.replication.partition import Partition
 
 PAUSE_EVERY: Final = 64
 _RANK: Final = attrgetter("rank")

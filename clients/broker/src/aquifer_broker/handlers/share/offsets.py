@@ -16,10 +16,10 @@ from aquifer_broker.coordination.assigned.values import GroupType
 from aquifer_broker.coordination.limits import in_turns
 from aquifer_broker.handlers.groups.heartbeats import error_fields
 from aquifer_broker.handlers.services import BrokerServices
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.group_repeats import distinct_groups
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_broker.replication.partition import Partition
 
 _LATEST: Final = -1
 _LIST_OFFSETS_VERSION: Final = 7

@@ -22,7 +22,7 @@ from aquifer_core.remote_log.local_log import LogDescription, LogQuery, RolledSe
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
 from aquifer_broker.diskless.windows import ProducerBehind
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.tiering.copy.log_changes import LogChangeFeed, layout_of
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
 

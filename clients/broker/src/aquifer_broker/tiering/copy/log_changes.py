@@ -7,8 +7,8 @@ from typing import Final
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.local_log import LogChange, LogChanges
 
+from aquifer_broker.hosting.partition import Partition, Role
 from aquifer_broker.log.changed_logs import ChangedLogs
-from aquifer_broker.replication.partition import Partition, Role
 
 _CHANGES_PER_PAGE: Final = 1000
 

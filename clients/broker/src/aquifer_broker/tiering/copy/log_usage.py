@@ -8,13 +8,13 @@ from aquifer.broker.v1 import broker_log_service_pb2 as pb
 
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.settings import DisklessSettings
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.dirs.space import space_of
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.protocol.recent_traffic import PERIOD_MS, RECENT
-from aquifer_broker.replication.partition import Partition
 
 _PAGE_LOGS: Final = 500
 

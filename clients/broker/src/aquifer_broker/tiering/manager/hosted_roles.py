@@ -7,9 +7,9 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, RewriteConfig, TopicConfig
 
 from aquifer_broker.cluster.topic_kind import kind_of_log
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.config import LogConfig
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
-from aquifer_broker.replication.partition import Partition
 
 
 class HostedRoles:

@@ -11,7 +11,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
 
-from aquifer_broker.handlers.hot_traffic import HotTraffic
+from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.limit import CHEAP_BYTES_PER_S, ReadLimit, Window
 from aquifer_broker.tiering.reads.permits import ReadPermits
 

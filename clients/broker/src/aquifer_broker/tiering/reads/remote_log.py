@@ -26,13 +26,13 @@ from aquifer_core.segment import IsolationLevel
 from aquifer_rpc.client.call_limit import CallLimit
 from cachetools import LRUCache
 
-from aquifer_broker.handlers.remote_log import RemoteRead, RemoteReadRequest
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import FetchIsolation, TimestampAndOffset
 from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.fetch_paths import pieces_until
+from aquifer_broker.tiering.reads.interface import RemoteRead, RemoteReadRequest
 from aquifer_broker.tiering.reads.outcomes import SegmentOutcomes
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
 from aquifer_broker.tiering.reads.record_run import Piece, RecordRun, starts_with_empty_batch
@@ -52,7 +52,7 @@ _MAX_WAIT_S: Final = 30.0
 
 
 class TieredRemoteLog:
-    """Implements `handlers.remote_log.RemoteLog`.
+    """Implements `RemoteLog`.
 
     Only searches by time and DeleteRecords need `metadata`, and only transactional records need
     `outcomes`. A read replica has no `announcer`.

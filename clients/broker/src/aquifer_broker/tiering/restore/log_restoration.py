@@ -20,9 +20,9 @@ from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_broker.cluster.topic_kind import kind_of_log
+from aquifer_broker.hosting.awaited_logs import AwaitedLog
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_broker.replication.awaited_logs import AwaitedLog
 from aquifer_broker.tiering.restore.remote_part import (
     RemotePart,
     epochs_named_by,

@@ -11,11 +11,11 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.hosting.awaited_logs import AwaitedLog
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.partition_log import PartitionLog
-from aquifer_broker.replication.awaited_logs import AwaitedLog
-from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
-from aquifer_broker.replication.partition import Partition
-from aquifer_broker.replication.replica import Replica
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration, continues
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 from aquifer_broker.tiering.restore.remote_part import RemotePart, find_remote_part

@@ -11,6 +11,7 @@ from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
+from aquifer_client.rebuild.plan import FINISHED, STARTED, Action, PlannedSegment, plan_partition
 from aquifer_core.cluster_metadata.gaps import merged, without
 from aquifer_core.cluster_metadata.trash import TrashReason
 from aquifer_core.errors import InvalidRequestError, PreconditionError
@@ -20,7 +21,6 @@ from aquifer_core.runtime.patience import while_it_changes
 from aquifer_core.segment import StoredSegment
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.rebuild.plan import FINISHED, STARTED, Action, PlannedSegment, plan_partition
 
 from aquifer_storage.adapters.trash.requests import Attempt, is_erased, open_requests
 from aquifer_storage.domain.remote_storage import RemoteStorage

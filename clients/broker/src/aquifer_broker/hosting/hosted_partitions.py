@@ -24,20 +24,20 @@ from aquifer_broker.cluster.metadata_link import BrokerLease
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.topic_config import effective_log_config
+from aquifer_broker.hosting import metrics
+from aquifer_broker.hosting.awaited_logs import AwaitedLog, AwaitedLogs
+from aquifer_broker.hosting.coordinated import CoordinatedPartition
+from aquifer_broker.hosting.linked import LinkedPartition
+from aquifer_broker.hosting.partition import Partition, PartitionContext, Role, SubmitIsr
+from aquifer_broker.hosting.read_only import ReadOnlyPartition
+from aquifer_broker.hosting.replica import Replica
+from aquifer_broker.hosting.tail_readers import TailReaders
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.presence import DELETED, LIVE, Presence, Slot, presence_of
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog
-from aquifer_broker.replication import metrics
-from aquifer_broker.replication.awaited_logs import AwaitedLog, AwaitedLogs
-from aquifer_broker.replication.coordinated import CoordinatedPartition
-from aquifer_broker.replication.linked import LinkedPartition
-from aquifer_broker.replication.partition import Partition, PartitionContext, Role, SubmitIsr
-from aquifer_broker.replication.read_only import ReadOnlyPartition
-from aquifer_broker.replication.replica import Replica
-from aquifer_broker.replication.tail_readers import TailReaders
 
 logger = structlog.get_logger(__name__)
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
-from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
 from fixtures.broker.tiered_broker import tiered_topic
 from fixtures.faults.held_disk import HeldCall

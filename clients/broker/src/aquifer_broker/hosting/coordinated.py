@@ -6,9 +6,9 @@ from aquifer_core.cluster_metadata.topology import PartitionInfo
 from aquifer_core.cluster_metadata.zones import zone_broker
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.hosting.partition import Partition, PartitionContext, Role
+from aquifer_broker.hosting.selector import RackConsumer
 from aquifer_broker.log.tail.log import Tail
-from aquifer_broker.replication.partition import Partition, PartitionContext, Role
-from aquifer_broker.replication.selector import RackConsumer
 
 
 class CoordinatedPartition(Partition):

@@ -18,12 +18,12 @@ from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.hosting.partition import Partition, PartitionContext, Role, version_of
+from aquifer_broker.hosting.selector import RackConsumer
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.synced_epoch import save_synced_epoch
 from aquifer_broker.log.values import AppendInfo, AppendOrigin
 from aquifer_broker.log.waiters import LogWaiters
-from aquifer_broker.replication.partition import Partition, PartitionContext, Role, version_of
-from aquifer_broker.replication.selector import RackConsumer
 
 logger = structlog.get_logger(__name__)
 

@@ -1,4 +1,4 @@
-"""Interface from request handlers to tiered storage, implemented by `aquifer_broker.tiering`."""
+"""What request handlers ask of tiered storage."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

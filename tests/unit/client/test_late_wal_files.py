@@ -1,8 +1,8 @@
 """Which WAL files a rebuild has not read."""
 
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import ListReadWalFilesResponse
+from aquifer_client.rebuild.late_files import is_late, read_files
 from aquifer_core.cluster_metadata.wal import WalFileId
-from aquifer_rpc.rebuild.late_files import is_late, read_files
 
 
 def rebuild(version, floor, *files):

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
-from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
-from aquifer_broker.replication.partition import Partition
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from fixtures.broker.tiered_broker import tiered_topic
 from fixtures.polling import eventually

@@ -5,13 +5,13 @@ import shutil
 from dataclasses import replace
 
 import pytest
+from aquifer_broker.hosting.partition import PartitionContext
+from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.synced_epoch import read_log_end
 from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.replication.follower import FollowerLog
-from aquifer_broker.replication.partition import PartitionContext
-from aquifer_broker.replication.replica import Replica
 from aquifer_core.cluster_metadata.topology import PartitionInfo, PartitionResult
 from aquifer_core.errors import (
     ConcurrentUpdateError,

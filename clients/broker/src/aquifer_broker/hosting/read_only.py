@@ -4,10 +4,10 @@ from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.cluster_metadata.topology import PartitionInfo
 from aquifer_core.remote_log.lineage import first_difference
 
+from aquifer_broker.hosting.coordinated import CoordinatedPartition
+from aquifer_broker.hosting.partition import Partition, PartitionContext, Role
+from aquifer_broker.hosting.source_log import SourceLog
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
-from aquifer_broker.replication.coordinated import CoordinatedPartition
-from aquifer_broker.replication.partition import Partition, PartitionContext, Role
-from aquifer_broker.replication.source_log import SourceLog
 
 
 class ReadOnlyPartition(CoordinatedPartition):

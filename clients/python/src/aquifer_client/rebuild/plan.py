@@ -12,8 +12,8 @@ from aquifer_core.cluster_metadata.gaps import merged, without
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 
-from aquifer_rpc.rebuild.late_segments import late_segments
-from aquifer_rpc.rebuild.segment_choice import Choice, choose_segments
+from aquifer_client.rebuild.late_segments import late_segments
+from aquifer_client.rebuild.segment_choice import Choice, choose_segments
 
 STARTED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.hosting import hosted_partitions
+from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.trash_keeper import TopicFates
-from aquifer_broker.replication import hosted_partitions
-from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, ClusterUpdate
 from fixtures.broker.tiered_broker import tiered_topic
 from fixtures.polling import eventually

@@ -1,5 +1,5 @@
-from aquifer_broker.handlers.hot_traffic import HotTraffic
 from aquifer_broker.protocol.client import Client
+from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 
 
 class _Clock:

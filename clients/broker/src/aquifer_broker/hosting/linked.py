@@ -2,8 +2,8 @@
 
 from aquifer_core.config.definitions import LONG_MAX
 
-from aquifer_broker.replication.coordinated import CoordinatedPartition
-from aquifer_broker.replication.partition import Role
+from aquifer_broker.hosting.coordinated import CoordinatedPartition
+from aquifer_broker.hosting.partition import Role
 
 
 class LinkedPartition(CoordinatedPartition):

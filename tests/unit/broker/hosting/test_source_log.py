@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from aquifer_broker.replication.source_log import MeasuredEnd, SourceLog
+from aquifer_broker.hosting.source_log import MeasuredEnd, SourceLog
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import KafkaUuid, TopicIdPartition

@@ -10,7 +10,6 @@ from aquifer.common.v1 import segment_pb2
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.remote_log.replacement import has_outlived, outdated_segments
 from aquifer_core.segment import RemoteLogSegmentMetadata
-
 from aquifer_rpc.convert import segment_metadata_from_pb
 
 _Segments = dict[str, RemoteLogSegmentMetadata]

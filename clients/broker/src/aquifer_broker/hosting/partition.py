@@ -9,9 +9,9 @@ from enum import Enum
 from aquifer_core.cluster_metadata.topology import IsrChange, PartitionInfo, PartitionResult
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.hosting.selector import RackConsumer
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.waiters import LogWaiters
-from aquifer_broker.replication.selector import RackConsumer
 
 SubmitIsr = Callable[[IsrChange, Callable[[PartitionResult], None]], None]
 

@@ -2,8 +2,14 @@
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer_admin.recovery.rebuild_plan import stored_key
-from aquifer_rpc.rebuild import plan as rebuild_plan
-from aquifer_rpc.rebuild.plan import ABANDONED_AFTER_MS, FINISHED, STARTED, Action, plan_partition
+from aquifer_client.rebuild import plan as rebuild_plan
+from aquifer_client.rebuild.plan import (
+    ABANDONED_AFTER_MS,
+    FINISHED,
+    STARTED,
+    Action,
+    plan_partition,
+)
 
 NOW_MS = 10 * ABANDONED_AFTER_MS
 
