@@ -4,24 +4,30 @@ A test fails for one that is missing here, and the enumeration fails if it does 
 """
 
 SIMULATED = """
-produce, consume, rebalance, scrub, topics create, topics delete, topics alter, trash restore, trash empty, store waive, partitions run-task,
-partitions pause, partitions resume, groups reset, transactions abort, transactions commit, brokers drain, brokers remove, brokers accept-loss,
-link create, link alter, link catch-up, link promote, link unfence, link delete, access confirm, metadata rebuild, metadata confirm, kafka forget,
-PRODUCE, OFFSET_COMMIT, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CREATE_TOPICS, DELETE_TOPICS, DELETE_RECORDS,
-INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, END_TXN, TXN_OFFSET_COMMIT, CREATE_ACLS, DELETE_GROUPS,
-ELECT_LEADERS, INCREMENTAL_ALTER_CONFIGS, ALTER_PARTITION_REASSIGNMENTS, OFFSET_DELETE,
-SHARE_GROUP_HEARTBEAT, SHARE_FETCH, SHARE_ACKNOWLEDGE
+produce, consume, rebalance, scrub, topics create, topics delete, topics alter, trash restore,
+trash empty, store waive, partitions run-task, partitions pause, partitions resume, groups reset,
+transactions abort, transactions commit, brokers drain, brokers remove, brokers accept-loss,
+link create, link alter, link catch-up, link promote, link unfence, link delete, access confirm,
+metadata rebuild, metadata confirm, kafka forget,
+PRODUCE, OFFSET_COMMIT, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CREATE_TOPICS,
+DELETE_TOPICS, DELETE_RECORDS, INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, END_TXN,
+TXN_OFFSET_COMMIT, CREATE_ACLS, DELETE_GROUPS, ELECT_LEADERS, INCREMENTAL_ALTER_CONFIGS,
+ALTER_PARTITION_REASSIGNMENTS, OFFSET_DELETE, SHARE_GROUP_HEARTBEAT, SHARE_FETCH, SHARE_ACKNOWLEDGE
 """
 
 READ_ONLY = """
-status, console, why, cost, topics list, topics describe, trash list, segments list, segments describe, segments history,
-segments verify, segments warm, partitions list, partitions describe, partitions pauses, groups list, groups describe, brokers list,
-link status, link list, link verify, kafka check, kafka segments, users list, acls list, acls explain, quotas list, keys usage,
-FETCH, LIST_OFFSETS, METADATA, OFFSET_FETCH, FIND_COORDINATOR, DESCRIBE_GROUPS, LIST_GROUPS, SASL_HANDSHAKE, SASL_AUTHENTICATE,
-API_VERSIONS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_ACLS, DESCRIBE_CONFIGS, DESCRIBE_LOG_DIRS, DESCRIBE_DELEGATION_TOKEN,
-LIST_PARTITION_REASSIGNMENTS, DESCRIBE_CLIENT_QUOTAS, DESCRIBE_USER_SCRAM_CREDENTIALS, DESCRIBE_QUORUM, DESCRIBE_CLUSTER,
-DESCRIBE_PRODUCERS, DESCRIBE_TRANSACTIONS, LIST_TRANSACTIONS, CONSUMER_GROUP_DESCRIBE, LIST_CONFIG_RESOURCES,
-DESCRIBE_TOPIC_PARTITIONS, SHARE_GROUP_DESCRIBE, DESCRIBE_SHARE_GROUP_OFFSETS
+status, console, why, cost, topics list, topics describe, trash list, segments list,
+segments describe, segments history, segments verify, segments warm, partitions list,
+partitions describe, partitions pauses, groups list, groups describe, brokers list, link status,
+link list, link verify, kafka check, kafka segments, users list, acls list, acls explain,
+quotas list, keys usage,
+FETCH, LIST_OFFSETS, METADATA, OFFSET_FETCH, FIND_COORDINATOR, DESCRIBE_GROUPS, LIST_GROUPS,
+SASL_HANDSHAKE, SASL_AUTHENTICATE, API_VERSIONS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_ACLS,
+DESCRIBE_CONFIGS, DESCRIBE_LOG_DIRS, DESCRIBE_DELEGATION_TOKEN, LIST_PARTITION_REASSIGNMENTS,
+DESCRIBE_CLIENT_QUOTAS, DESCRIBE_USER_SCRAM_CREDENTIALS, DESCRIBE_QUORUM, DESCRIBE_CLUSTER,
+DESCRIBE_PRODUCERS, DESCRIBE_TRANSACTIONS, LIST_TRANSACTIONS, CONSUMER_GROUP_DESCRIBE,
+LIST_CONFIG_RESOURCES, DESCRIBE_TOPIC_PARTITIONS, SHARE_GROUP_DESCRIBE,
+DESCRIBE_SHARE_GROUP_OFFSETS
 """
 
 LEFT_OUT = {
@@ -52,7 +58,8 @@ LEFT_OUT = {
     "The simulated share groups read from the start, and nobody moves them.": """
         ALTER_SHARE_GROUP_OFFSETS, DELETE_SHARE_GROUP_OFFSETS""",
     "Broker nodes refuse to change anything with them.": """
-        CREATE_DELEGATION_TOKEN, RENEW_DELEGATION_TOKEN, EXPIRE_DELEGATION_TOKEN, UPDATE_FEATURES, ADD_RAFT_VOTER, REMOVE_RAFT_VOTER""",
+        CREATE_DELEGATION_TOKEN, RENEW_DELEGATION_TOKEN, EXPIRE_DELEGATION_TOKEN, UPDATE_FEATURES,
+        ADD_RAFT_VOTER, REMOVE_RAFT_VOTER""",
 }
 
 

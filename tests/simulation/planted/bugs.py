@@ -3,7 +3,10 @@
 from simulation.planted.planting import Bug
 
 _OLD_DISKS = "disks/single_replica+single_replica/roll_back_disks,-,produce,produce,roll_back_disks,-,produce"
-_LOST_LOCAL_SEGMENT = "disks/tiered+tiered+tiered+tiered/use_defaults,hours_pass,produce,hours_pass,produce,lose_segment,accept_loss,set_local_limits"
+_LOST_LOCAL_SEGMENT = (
+    "disks/tiered+tiered+tiered+tiered/"
+    "use_defaults,hours_pass,produce,hours_pass,produce,lose_segment,accept_loss,set_local_limits"
+)
 _RESTORED_SOURCE = "stateless/linked/restore_source,-,promote_on_word"
 _CUT_OFF_BROKER = "stateless+zones/cuts/broker.to.all-storage"
 
