@@ -41,13 +41,16 @@ _SHARED_GROUPS: dict[type[BaseModel], str] = {
 
 _INTRODUCTION = """# Configuration
 
-Services read environment variables, and the broker reads Kafka's `server.properties`. An invalid value, or an unknown variable with a
-service's prefix, fails start-up with one line that names the key, value and remedy.
+Services read environment variables, and the broker reads Kafka's `server.properties`. An invalid
+value, or an unknown variable with a service's prefix, fails start-up with one line that names the
+key, value and remedy.
 
-Read the [twenty settings that matter most](#the-settings-that-matter-most), then [what you must set](#what-you-must-set) to connect the processes.
-The rest of this page is for look-up: [storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service),
-[coordinator](#coordinator-service), [what the services share](#shared-groups), [broker](#broker-serverproperties) and [topics](#broker-topic-settings).
-Timers, retries and keys without effect are among the [advanced settings](advanced.md).
+Read the [twenty settings that matter most](#the-settings-that-matter-most), then
+[what you must set](#what-you-must-set) to connect the processes. The rest of this page is for
+look-up: [storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service),
+[coordinator](#coordinator-service), [what the services share](#shared-groups),
+[broker](#broker-serverproperties) and [topics](#broker-topic-settings). Timers, retries and keys
+without effect are among the [advanced settings](advanced.md).
 
 ## The settings that matter most
 
@@ -57,15 +60,16 @@ These decide what is kept, what can be lost and what it costs. The most importan
 _ESSENTIAL_INTRODUCTION = """
 ## What you must set
 
-`make up`, Compose and the Helm chart configure these processes for you. Apache Kafka needs only storage, metadata and the
-[plugin](../../clients/kafka-plugin/README.md), and only [coordinated topics](../use/diskless.md) need the coordinator.
-Turn on [security](../secure/security.md) before others can reach these ports.
+`make up`, Compose and the Helm chart configure these processes for you. Apache Kafka needs only
+storage, metadata and the [plugin](../../clients/kafka-plugin/README.md), and only
+[coordinated topics](../use/diskless.md) need the coordinator. Turn on
+[security](../secure/security.md) before others can reach these ports.
 
 """
 _ADVANCED_INTRODUCTION = """# Advanced settings
 
-These settings have defaults that suit nearly every cluster, or are accepted only so that Kafka's files and tools keep working.
-[Configuration](configuration.md) has the others.
+These settings have defaults that suit nearly every cluster, or are accepted only so that Kafka's
+files and tools keep working. [Configuration](configuration.md) has the others.
 """
 _SHARED_INTRODUCTION = """
 ## Shared groups
@@ -74,8 +78,9 @@ A variable is one of the group's prefixes followed by the name in its table. The
 """
 _INDEX_INTRODUCTION = """# Variables of the shared groups
 
-This index is for searching. It has the full name of every variable in a shared group; [configuration](configuration.md#shared-groups) and
-the [advanced settings](advanced.md#shared-groups) describe them without the prefix.
+This index is for searching. It has the full name of every variable in a shared group;
+[configuration](configuration.md#shared-groups) and the
+[advanced settings](advanced.md#shared-groups) describe them without the prefix.
 """
 _BOUNDS = {"ge": "≥", "gt": ">", "le": "≤", "lt": "<", "min_length": "length ≥"}
 _SERVICE_HEADER = ("variable", "type", "default", "meaning")

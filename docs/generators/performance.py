@@ -26,71 +26,90 @@ def performance_page(figures: Figures) -> str:
     return f"""{MARK}# Performance
 
 {_runs(figures)}
-The clients, brokers, services, PostgreSQL and the S3 server share those cores, and many loads saturate them. A virtual machine's speed also varies, so small differences mean little.
-Apache Kafka can use more cores than this, while a broker node serves its requests on one.
+The clients, brokers, services, PostgreSQL and the S3 server share those cores, and many loads
+saturate them. A virtual machine's speed also varies, so small differences mean little. Apache Kafka
+can use more cores than this, while a broker node serves its requests on one.
 
-The S3 server is SeaweedFS on loopback, without flushes, unless MinIO is named. For a *distant store*, a relay adds 40 ms to each request. That models a cloud's store, and does not measure one.
+The S3 server is SeaweedFS on loopback, without flushes, unless MinIO is named. For a *distant
+store*, a relay adds 40 ms to each request. That models a cloud's store, and does not measure one.
 The plots show medians, and their lines show the spread.
 
 ## Writing
 
-Java clients with default settings write keyed 1 KB records to 30 partitions on three brokers, and one consumer reads them. Apache Kafka 4.4 and classic topics have three replicas
-and `min.insync.replicas=2`. The brokers with the distant store are in three zones, and those with MinIO have [free requests](../use/diskless.md#a-store-with-free-requests).
-The figures of coordinated topics show a [protected database](../operate/recovery.md#what-an-acknowledgement-survives). With any other, an acknowledgement also waits for one PUT to the journal's mirror.
-In the steady load, four producers offer 2 MB/s together, and the plot adds lighter ones. In the unpaced one, a single producer sends as much as is accepted.
+Java clients with default settings write keyed 1 KB records to 30 partitions on three brokers, and
+one consumer reads them. Apache Kafka 4.4 and classic topics have three replicas and
+`min.insync.replicas=2`. The brokers with the distant store are in three zones, and those with MinIO
+have [free requests](../use/diskless.md#a-store-with-free-requests). The figures of coordinated
+topics show a [protected database](../operate/recovery.md#what-an-acknowledgement-survives). With
+any other, an acknowledgement also waits for one PUT to the journal's mirror. In the steady load,
+four producers offer 2 MB/s together, and the plot adds lighter ones. In the unpaced one, a single
+producer sends as much as is accepted.
 
 ![Time to an acknowledgement against load](performance-writing.svg)
 
 {_writing(figures)}
-Each figure is the median of {run.get("writing_repetitions", run["repetitions"])} periods of 10 s, after a warm-up of 20 s. A lighter load has periods of 5 s. Apache Kafka first runs until its JIT compilers are nearly idle. CPU time is that of all servers but the store.
-The PUTs are those of WAL files, and MinIO's are not counted. An unpaced diskless producer is bound by its [bytes in flight](../use/diskless.md#producers-that-fall-behind).
+Each figure is the median of {run.get("writing_repetitions", run["repetitions"])} periods of 10 s,
+after a warm-up of 20 s. A lighter load has periods of 5 s. Apache Kafka first runs until its JIT
+compilers are nearly idle. CPU time is that of all servers but the store. The PUTs are those of WAL
+files, and MinIO's are not counted. An unpaced diskless producer is bound by its
+[bytes in flight](../use/diskless.md#producers-that-fall-behind).
 
 These loads are on coordinated topics:
 
 {_other_writing(figures)}
-With 1,000 partitions, each record of the steady load is a batch of its own. The producer that waits is librdkafka, and sends each record after the previous one is acknowledged.
+With 1,000 partitions, each record of the steady load is a batch of its own. The producer that waits
+is librdkafka, and sends each record after the previous one is acknowledged.
 
 ## Reading from the bucket
 
-Apache Kafka 4.4 runs with Aquifer's plugin, and beside it with Aiven's tiered storage plugin 1.0.0 and its demo settings. Both brokers have the [advised limits](../../clients/kafka-plugin/README.md#kafkas-limits).
-Records are 1 KB of random bytes, and the JVMs are warmed up.
-A *seek* lasts from librdkafka's `assign` at a cold offset to its first record. *First byte* is the time of one fetch of 1 MiB there.
+Apache Kafka 4.4 runs with Aquifer's plugin, and beside it with Aiven's tiered storage plugin 1.0.0
+and its demo settings. Both brokers have the
+[advised limits](../../clients/kafka-plugin/README.md#kafkas-limits). Records are 1 KB of random
+bytes, and the JVMs are warmed up. A *seek* lasts from librdkafka's `assign` at a cold offset to its
+first record. *First byte* is the time of one fetch of 1 MiB there.
 
 ![Cold reads and seeks with a distant store](performance-reading.svg)
 
 {_distant_reading(figures)}
-A relay also limits each connection to 85 MB/s. Segments have 128 MiB with one partition, 6 MiB with 64, and 32 MiB for the seeks.
+A relay also limits each connection to 85 MB/s. Segments have 128 MiB with one partition, 6 MiB with
+64, and 32 MiB for the seeks.
 
 With the store on loopback, and four partitions with segments of 32 MiB:
 
 {_near_reading(figures)}
-The CPU time in this section includes the store's. On a processor without SHA instructions, Aiven's plugin pays more for a copy; this one has {run["sha"]}.
+The CPU time in this section includes the store's. On a processor without SHA instructions, Aiven's
+plugin pays more for a copy; this one has {run["sha"]}.
 
 ## The tested size
 
-The 30 brokers are simulated with the product's code for leases and watches. The services and PostgreSQL are real. [Sizing](../install/sizing.md#tested-size) says what limits a larger cluster.
+The 30 brokers are simulated with the product's code for leases and watches. The services and
+PostgreSQL are real. [Sizing](../install/sizing.md#tested-size) says what limits a larger cluster.
 
 {_size(figures)}
 ## Moving from Kafka
 
-A [link](../install/moving-from-kafka.md) and MirrorMaker 2 with eight tasks each copy 1 GiB from Apache Kafka to a stateless broker with a distant store, once, after a warm-up copy.
-The times include their start, and the CPU time is that of all processes but the store.
+A [link](../install/moving-from-kafka.md) and MirrorMaker 2 with eight tasks each copy 1 GiB from
+Apache Kafka to a stateless broker with a distant store, once, after a warm-up copy. The times
+include their start, and the CPU time is that of all processes but the store.
 
 {_copying(figures)}
-A cut-over lasts from the last write at the source until every partition has taken a write here. Each partition with new records costs [an upload](links.md#a-promotion).
+A cut-over lasts from the last write at the source until every partition has taken a write here.
+Each partition with new records costs [an upload](links.md#a-promotion).
 
 {_cut_overs(figures)}
 ## Repeat the run
 
-Set `AQUIFER_BENCH_PEER` to a folder with the jars of Aiven's plugin, compiled for Kafka 4.4. The run needs MinIO, a JDK, Maven and 25 GB in the temporary directory.
+Set `AQUIFER_BENCH_PEER` to a folder with the jars of Aiven's plugin, compiled for Kafka 4.4. The
+run needs MinIO, a JDK, Maven and 25 GB in the temporary directory.
 
 ```sh
 make bench ARGS=manual
 make docs BENCH=build/bench.json
 ```
 
-`ARGS=writing` repeats only the first section, and needs no peer. The second command rewrites this page, its plots, the README's figures and their [record](performance.json). `make bench ARGS=--help` lists further benchmarks, and each module in
-[tests/bench](../../tests/bench) describes its method.
+`ARGS=writing` repeats only the first section, and needs no peer. The second command rewrites this
+page, its plots, the README's figures and their [record](performance.json). `make bench ARGS=--help`
+lists further benchmarks, and each module in [tests/bench](../../tests/bench) describes its method.
 """
 
 

@@ -15,8 +15,9 @@ _UNIT_WORDS = {"s": "seconds", "ms": "milliseconds", "By": "bytes"}
 
 _INTRODUCTION = """# Telemetry
 
-Every process sends traces and metrics over OTLP when its `telemetry.otlp_endpoint` (broker: `aquifer.telemetry.endpoint`) is set.
-The Prometheus names are those that the OpenTelemetry collector gives; histograms have `_bucket`, `_sum` and `_count` below them.
+Every process sends traces and metrics over OTLP when its `telemetry.otlp_endpoint` (broker:
+`aquifer.telemetry.endpoint`) is set. The Prometheus names are those that the OpenTelemetry
+collector gives; histograms have `_bucket`, `_sum` and `_count` below them.
 """
 
 
