@@ -384,8 +384,12 @@ def _count_chunks(dsn: str) -> int:
 
 
 def _sizes(dsn: str) -> dict[str, int]:
-    query = """SELECT pg_total_relation_size('journal') AS rounds, pg_total_relation_size('coordinated_chunk') AS chunks,
-      pg_total_relation_size('coordinated_log') AS logs, pg_current_wal_lsn() - '0/0' AS postgres_wal"""
+    query = """
+        SELECT pg_total_relation_size('journal') AS rounds,
+          pg_total_relation_size('coordinated_chunk') AS chunks,
+          pg_total_relation_size('coordinated_log') AS logs,
+          pg_current_wal_lsn() - '0/0' AS postgres_wal
+    """
     with closing(psycopg.connect(dsn)) as connection:
         cursor = connection.execute(query)
         return {c.name: int(v) for c, v in zip(cursor.description, cursor.fetchone(), strict=True)}

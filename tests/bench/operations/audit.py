@@ -24,15 +24,20 @@ from fixtures.polling import eventually
 _ROUNDS = 7
 _SEGMENTS = """
 WITH added AS (
-  INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, end_offset, broker_id, max_timestamp_ms,
-    event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets, txn_index_empty, version, created_at_ms,
-    updated_at_ms)
-  SELECT gen_random_uuid(), topic_id, partition, n * 1000, n * 1000 + 999, 1, %(now_ms)s, %(now_ms)s, 1000, 1, ARRAY[n / 25],
-    ARRAY[n * 1000], true, 1, %(now_ms)s, %(now_ms)s
-  FROM generate_series(0, 99) n, topic_partition ORDER BY n RETURNING *)
-INSERT INTO remote_log_segment_epoch (topic_id, partition, leader_epoch, segment_id, start_offset, end_offset, txn_index_empty,
+  INSERT INTO remote_log_segment (
+    segment_id, topic_id, partition, start_offset, end_offset, broker_id, max_timestamp_ms,
+    event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,
+    txn_index_empty, version, created_at_ms, updated_at_ms)
+  SELECT gen_random_uuid(), topic_id, partition, n * 1000, n * 1000 + 999, 1, %(now_ms)s,
+    %(now_ms)s, 1000, 1, ARRAY[n / 25], ARRAY[n * 1000], true, 1, %(now_ms)s, %(now_ms)s
+  FROM generate_series(0, 99) n, topic_partition
+  ORDER BY n
+  RETURNING *)
+INSERT INTO remote_log_segment_epoch (
+  topic_id, partition, leader_epoch, segment_id, start_offset, end_offset, txn_index_empty,
   referenced, finished_version)
-SELECT topic_id, partition, leader_epochs[1], segment_id, start_offset, end_offset, true, true, 1 FROM added
+SELECT topic_id, partition, leader_epochs[1], segment_id, start_offset, end_offset, true, true, 1
+FROM added
 """
 
 

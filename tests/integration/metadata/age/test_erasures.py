@@ -167,7 +167,9 @@ async def test_a_finished_erasure_frees_wal_files_after_a_rebuild_and_is_then_fo
     await site.rebuild()
     site.sql(f"""
         INSERT INTO wal_file (epoch, name, size_bytes, created_ms) VALUES (1, 'f', 1, 1);
-        INSERT INTO wal_pin (epoch, name, topic_id, topic, partition) VALUES (1, 'f', '{orders.topic_id.raw.hex()}', 'orders', 0)""")
+        INSERT INTO wal_pin (epoch, name, topic_id, topic, partition)
+        VALUES (1, 'f', '{orders.topic_id.raw.hex()}', 'orders', 0)
+    """)
     await SqlWalCatalog(site.database).release_deleted_topics()
     assert site.sql("SELECT name FROM wal_pin") == []
 

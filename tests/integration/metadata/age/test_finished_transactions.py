@@ -7,7 +7,9 @@ from sqlalchemy import text
 
 IDS = text("""
 INSERT INTO transaction_log
-SELECT 'sink-' || n, producer, producer, producer, CASE WHEN n % 1000 = 1 THEN 'Ongoing' ELSE 'CompleteCommit' END, '[]', 1, false, false, 1, n, n, 0, 1
+SELECT 'sink-' || n, producer, producer, producer,
+  CASE WHEN n % 1000 = 1 THEN 'Ongoing' ELSE 'CompleteCommit' END,
+  '[]', 1, false, false, 1, n, n, 0, 1
 FROM generate_series(1, 3000) n, LATERAL (SELECT ARRAY[n, 0] AS producer) p
 """)
 

@@ -29,10 +29,12 @@ PARTITIONS = (
 )
 DELETED = f"""
 {PARTITIONS} SELECT {ID}, generate_series(0, 1), 'job', 0, 3, 2, {THEN_MS};
-INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, reason, trace_id, delete_state)
+INSERT INTO remote_log_segment_event (
+  topic_id, partition, version, timestamp_ms, reason, trace_id, delete_state)
 VALUES ({ID}, 0, 3, {THEN_MS}, '', '', 2);
 INSERT INTO offset_gap VALUES ({ID}, 0, 0, 5, true);
-INSERT INTO cluster_change (version, broker_ids, topic_ids, deleted_topic_ids, broker_configs) VALUES (1, '{{}}', '{{}}', ARRAY[{ID}::uuid], '{{}}');
+INSERT INTO cluster_change (version, broker_ids, topic_ids, deleted_topic_ids, broker_configs)
+VALUES (1, '{{}}', '{{}}', ARRAY[{ID}::uuid], '{{}}');
 INSERT INTO journal_shard (shard, head_hash, floor) VALUES (0, '', {NOW_MS})
 """
 RECOVERY = (
@@ -133,9 +135,14 @@ async def test_a_topic_of_kafka_goes_once_no_broker_has_named_it_twice(
 ):
     await sql(
         metadata_database,
-        f"""{PARTITIONS} VALUES ({ID}, 0, 'job', 0, 3, NULL, NULL), ({OTHER}, 0, 'lasting', 0, 3, NULL, NULL);
+        f"""
+        {PARTITIONS}
+        VALUES ({ID}, 0, 'job', 0, 3, NULL, NULL), ({OTHER}, 0, 'lasting', 0, 3, NULL, NULL);
         INSERT INTO kafka_topic SELECT topic_id, 'kafka' FROM remote_log_partition;
-        INSERT INTO kafka_broker VALUES ('kafka', 1, now(), ARRAY[{OTHER}::uuid], ''), ('kafka', 2, now() - interval '1 hour', '{{}}', '')""",
+        INSERT INTO kafka_broker
+        VALUES ('kafka', 1, now(), ARRAY[{OTHER}::uuid], ''),
+          ('kafka', 2, now() - interval '1 hour', '{{}}', '')
+        """,
     )
     assert [await forgetting.forget() for _ in range(2)] == [0, 0]
     await sql(metadata_database, "UPDATE kafka_broker SET reported_at = now()")
@@ -147,13 +154,24 @@ async def test_periodic_work_reads_only_recent_deletions_and_ended_pauses(metada
     async with counted_database(metadata_dsn) as database:
         await sql(
             database,
-            f"""INSERT INTO journal_shard (shard, head_hash) VALUES (0, '');
-            {PARTITIONS} SELECT gen_random_uuid(), 0, 'job', 0, 3, 2, {THEN_MS} + n FROM generate_series(1, 3000) n;
-            INSERT INTO topic SELECT gen_random_uuid(), n, n, '{{}}' FROM generate_series(1, 3000) n;
-            INSERT INTO topic VALUES ({OTHER}, 'paused', 'paused', '{{"aquifer.expiration.paused": "true"}}');
-            INSERT INTO coordinated_log (topic_id, partition, shard) SELECT topic_id, 0, 0 FROM topic UNION SELECT {ID}, 0, 0;
+            f"""
+            INSERT INTO journal_shard (shard, head_hash) VALUES (0, '');
+            {PARTITIONS}
+            SELECT gen_random_uuid(), 0, 'job', 0, 3, 2, {THEN_MS} + n
+            FROM generate_series(1, 3000) n;
+            INSERT INTO topic
+            SELECT gen_random_uuid(), n, n, '{{}}'
+            FROM generate_series(1, 3000) n;
+            INSERT INTO topic
+            VALUES ({OTHER}, 'paused', 'paused', '{{"aquifer.expiration.paused": "true"}}');
+            INSERT INTO coordinated_log (topic_id, partition, shard)
+            SELECT topic_id, 0, 0 FROM topic
+            UNION
+            SELECT {ID}, 0, 0;
             INSERT INTO coordinated_chunk SELECT topic_id, 0, 1, 0, 1, 1, '' FROM coordinated_log;
-            UPDATE coordinated_log SET released_offset = 1 WHERE topic_id = {OTHER}; ANALYZE""",
+            UPDATE coordinated_log SET released_offset = 1 WHERE topic_id = {OTHER};
+            ANALYZE
+            """,
         )
         release = LogRelease(database, SystemClock())
         purging = RemoteLogPurging(database, SystemClock(), batch_size=10)

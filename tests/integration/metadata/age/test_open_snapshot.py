@@ -28,7 +28,9 @@ STATE = Transaction(transactional_id="sink", producer=ProducerIdentity(7, 0), ti
 MANY_UPDATES = """
 SET LOCAL enable_seqscan = off;
 DO $$ DECLARE h bigint; p bigint; v bigint; BEGIN
-  SELECT head_sequence, number, version INTO h, p, v FROM journal_shard, service_position, transaction_log ORDER BY number DESC;
+  SELECT head_sequence, number, version INTO h, p, v
+  FROM journal_shard, service_position, transaction_log
+  ORDER BY number DESC;
   FOR n IN 0..19999 LOOP
     UPDATE journal_shard SET head_sequence = h + n + 1 WHERE shard = 0 AND head_sequence = h + n;
     UPDATE service_position SET number = p + n + 1 WHERE number = p + n;
@@ -40,12 +42,14 @@ OLD_HAS = text(
     "SELECT EXISTS (SELECT FROM database_position WHERE writer = :writer AND number >= :number)"
 )
 OLD_ADVANCE = text(f"""
-INSERT INTO database_position AS p SELECT '{OLD_WRITER}', (SELECT max(number) + 1 FROM database_position), version FROM cluster
+INSERT INTO database_position AS p
+SELECT '{OLD_WRITER}', (SELECT max(number) + 1 FROM database_position), version FROM cluster
 ON CONFLICT (writer) DO UPDATE SET number = greatest(p.number, excluded.number)
 """)
 FUTURE_ADVANCE = f"INSERT INTO service_position SELECT '{'d' * 16}', 8e15, version FROM cluster"
 SAME_COMMIT = text("""
-SELECT (SELECT xmin FROM journal ORDER BY sequence DESC LIMIT 1) = (SELECT xmin FROM service_position WHERE writer = :writer)
+SELECT (SELECT xmin FROM journal ORDER BY sequence DESC LIMIT 1)
+  = (SELECT xmin FROM service_position WHERE writer = :writer)
 """)
 WAITS_FOR_LOCK = text("""
 SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock')

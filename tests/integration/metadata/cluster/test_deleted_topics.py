@@ -283,7 +283,10 @@ async def test_segments_recorded_together_leave_the_rows_of_single_writes(servic
     for each in run_of(singly, 0, 10, 30):
         await brought_to(service.rlmm, each)
 
-    own = "{topic_id,topic,segment_id,sequence,created_at_ms,updated_at_ms,timestamp_ms,event_timestamp_ms,broker_id,reason,trace_id}"
+    own = (
+        "{topic_id,topic,segment_id,sequence,created_at_ms,updated_at_ms,timestamp_ms,"
+        "event_timestamp_ms,broker_id,reason,trace_id}"
+    )
     for table in ("partition", "segment", "segment_epoch", "epoch", "segment_event"):
         one, two = service.sql(
             f"SELECT jsonb_agg(each ORDER BY each::text) FROM remote_log_{table} r,"

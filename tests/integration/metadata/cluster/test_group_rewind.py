@@ -17,8 +17,11 @@ from aquifer_core.ids import KafkaUuid
 from sqlalchemy import text
 
 STAGE = text("""
-INSERT INTO pending_group_offset (transactional_id, group_id, topic_id, partition, "offset", leader_epoch, metadata, commit_timestamp_ms)
-SELECT 'x', 'g', topic_id, n, 90, 0, '', 0 FROM topic, generate_series(0, 1) n
+INSERT INTO pending_group_offset (
+  transactional_id, group_id, topic_id, partition, "offset", leader_epoch, metadata,
+  commit_timestamp_ms)
+SELECT 'x', 'g', topic_id, n, 90, 0, '', 0
+FROM topic, generate_series(0, 1) n
 """)
 STAGED = text('SELECT "offset" FROM pending_group_offset ORDER BY partition')
 

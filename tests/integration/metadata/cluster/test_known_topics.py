@@ -27,9 +27,13 @@ from sqlalchemy import text
 TIERED = {"remote.storage.enable": "true"}
 MARKED, STARTED, FINISHED = RemotePartitionDeleteState
 FINISHED_ID = text("""
-INSERT INTO transaction_log (transactional_id, producer, previous_producer, marker_producer, phase, partitions, cluster_version,
-  has_offsets, timed_out, timeout_ms, started_ms, updated_ms, coordinator_epoch, version, last_ended)
-VALUES (:name, '{1,0}', '{-1,-1}', '{-1,-1}', 'CompleteCommit', '[]', 0, false, false, 1000, 0, 0, 0, 1, :last_ended)
+INSERT INTO transaction_log (
+  transactional_id, producer, previous_producer, marker_producer, phase, partitions,
+  cluster_version, has_offsets, timed_out, timeout_ms, started_ms, updated_ms, coordinator_epoch,
+  version, last_ended)
+VALUES (
+  :name, '{1,0}', '{-1,-1}', '{-1,-1}', 'CompleteCommit', '[]', 0, false, false, 1000, 0, 0, 0, 1,
+  :last_ended)
 """)
 
 

@@ -23,8 +23,10 @@ INDEX = "remote_log_segment_epoch_with_transactions"
 WITHOUT_INDEX, WITH_INDEX = "0003", "0004"
 WAIT_S = 120
 WRITE = """
-INSERT INTO remote_log_segment_epoch (topic_id, partition, leader_epoch, segment_id, start_offset, end_offset, txn_index_empty,
-  referenced) VALUES (gen_random_uuid(), 0, 0, gen_random_uuid(), 0, 9, false, false)
+INSERT INTO remote_log_segment_epoch (
+  topic_id, partition, leader_epoch, segment_id, start_offset, end_offset, txn_index_empty,
+  referenced)
+VALUES (gen_random_uuid(), 0, 0, gen_random_uuid(), 0, 9, false, false)
 """
 ELSEWHERE = "SELECT count(*) FROM alembic_version"
 BUILDING = """

@@ -32,9 +32,10 @@ _FENCE = text(
     "UPDATE remote_log_partition SET highest_leader_epoch = 5 WHERE topic_id = :topic_id AND partition = :partition"
 )
 _DELETED_MEANWHILE = text("""
-INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, reason,
-  trace_id)
-SELECT topic_id, partition, version, 0, :segment_id, 2, 3, '', '' FROM remote_log_partition
+INSERT INTO remote_log_segment_event (
+  topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, reason, trace_id)
+SELECT topic_id, partition, version, 0, :segment_id, 2, 3, '', ''
+FROM remote_log_partition
 WHERE topic_id = :topic_id AND partition = :partition
 """)
 # A statement takes its snapshot, and then waits here for `_HOLD`, before it locks a partition.
@@ -49,12 +50,17 @@ SELECT pid FROM pg_stat_activity
 WHERE datname = current_database() AND wait_event = 'advisory'
 """)
 _ROWS = {
-    "segment": """SELECT start_offset, end_offset, broker_id, max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state,
-        leader_epochs, leader_epoch_offsets, custom_metadata, txn_index_empty, writer_leader_epoch""",
+    "segment": """
+        SELECT start_offset, end_offset, broker_id, max_timestamp_ms, event_timestamp_ms,
+          segment_size_bytes, state, leader_epochs, leader_epoch_offsets, custom_metadata,
+          txn_index_empty, writer_leader_epoch
+    """,
     "segment_epoch": """SELECT leader_epoch, start_offset, end_offset, txn_index_empty, referenced,
         finished_version IS NOT NULL""",
-    "segment_event": """SELECT from_state, to_state, broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason,
-        trace_id, delete_state, earliest_log_offset, gone_segment""",
+    "segment_event": """
+        SELECT from_state, to_state, broker_id, event_timestamp_ms, custom_metadata, leader_epoch,
+          reason, trace_id, delete_state, earliest_log_offset, gone_segment
+    """,
     "epoch": "SELECT leader_epoch, highest_offset",
     "partition": "SELECT topic, highest_leader_epoch, earliest_log_offset, delete_state",
 }

@@ -24,16 +24,22 @@ SCHEMA_VERSION: Final = 1
 # unless another covers it, so visible spans rise in both offsets.
 SCHEMA: Final = f"""
 BEGIN;
-CREATE TABLE position (source INTEGER PRIMARY KEY, topic_id TEXT, next_offset INT, last_key BLOB, has_header INT, sealed INT);
-CREATE TABLE user_partition (id INTEGER PRIMARY KEY, name TEXT UNIQUE, version INT, leader_epoch INT, earliest INT,
+CREATE TABLE position (
+  source INTEGER PRIMARY KEY, topic_id TEXT, next_offset INT, last_key BLOB, has_header INT,
+  sealed INT);
+CREATE TABLE user_partition (
+  id INTEGER PRIMARY KEY, name TEXT UNIQUE, version INT, leader_epoch INT, earliest INT,
   delete_state INT, delete_version INT);
-CREATE TABLE event (id INTEGER PRIMARY KEY, part INT, version INT, subject BLOB, change BLOB, history BLOB);
+CREATE TABLE event (
+  id INTEGER PRIMARY KEY, part INT, version INT, subject BLOB, change BLOB, history BLOB);
 CREATE INDEX event_by_subject ON event (subject);
 CREATE INDEX event_by_version ON event (part, version);
-CREATE TABLE segment (part INT, start_offset INT, subject BLOB, event INT, end_offset INT, finished INT, max_timestamp_ms INT,
-  age_ms INT, PRIMARY KEY (part, start_offset, subject)) WITHOUT ROWID;
-CREATE TABLE span (part INT, epoch INT, start_offset INT, subject BLOB, end_offset INT, version INT, has_txn INT, visible INT,
-  PRIMARY KEY (part, epoch, start_offset, subject)) WITHOUT ROWID;
+CREATE TABLE segment (
+  part INT, start_offset INT, subject BLOB, event INT, end_offset INT, finished INT,
+  max_timestamp_ms INT, age_ms INT, PRIMARY KEY (part, start_offset, subject)) WITHOUT ROWID;
+CREATE TABLE span (
+  part INT, epoch INT, start_offset INT, subject BLOB, end_offset INT, version INT, has_txn INT,
+  visible INT, PRIMARY KEY (part, epoch, start_offset, subject)) WITHOUT ROWID;
 CREATE INDEX span_with_txn ON span (part, epoch, start_offset) WHERE has_txn;
 CREATE TABLE highest (part INT, epoch INT, end_offset INT, PRIMARY KEY (part, epoch)) WITHOUT ROWID;
 PRAGMA user_version = {SCHEMA_VERSION};

@@ -35,14 +35,23 @@ EXISTS (SELECT 1 FROM outcome o WHERE o.stored = b.stored AND (o.error_code = 0 
 # A batch takes its turn when it and all earlier batches of its producer have arrived. Sequences wrap around.
 _UNDECIDED: Final = f"""
 WITH placed AS (
-  SELECT *, (sequence - first_value(sequence) OVER (PARTITION BY producer_id, producer_epoch ORDER BY arrival)
-    + (3 << 30)) % (1 << 31) AS place
-  FROM batch b WHERE key = ? AND NOT ({_DECIDED})),
+  SELECT *,
+    (sequence
+     - first_value(sequence) OVER (PARTITION BY producer_id, producer_epoch ORDER BY arrival)
+     + (3 << 30)) % (1 << 31) AS place
+  FROM batch b
+  WHERE key = ? AND NOT ({_DECIDED})),
 copied AS (
-  SELECT *, min(arrival) OVER (PARTITION BY producer_id, producer_epoch, place) AS first_arrival FROM placed)
-SELECT data, time_ms, was_accepted FROM copied
-ORDER BY CASE WHEN producer_id < 0 THEN arrival
-  ELSE max(first_arrival) OVER (PARTITION BY producer_id ORDER BY producer_epoch, place) END, producer_epoch, place, arrival
+  SELECT *, min(arrival) OVER (PARTITION BY producer_id, producer_epoch, place) AS first_arrival
+  FROM placed)
+SELECT data, time_ms, was_accepted
+FROM copied
+ORDER BY
+  CASE
+    WHEN producer_id < 0 THEN arrival
+    ELSE max(first_arrival) OVER (PARTITION BY producer_id ORDER BY producer_epoch, place)
+  END,
+  producer_epoch, place, arrival
 """
 
 

@@ -55,7 +55,9 @@ SELECT a.pid, a.application_name, min(c.relname) AS relname,
 FROM pg_stat_activity a
 LEFT JOIN pg_locks l ON l.pid = a.pid AND l.granted AND l.database = a.datid
 LEFT JOIN pg_class c ON c.oid = l.relation AND c.relname = ANY(:tables)
-WHERE a.datname = current_database() AND a.pid <> pg_backend_pid() AND (c.relname IS NOT NULL OR a.backend_xmin IS NOT NULL)
+WHERE a.datname = current_database()
+  AND a.pid <> pg_backend_pid()
+  AND (c.relname IS NOT NULL OR a.backend_xmin IS NOT NULL)
 GROUP BY a.pid, a.application_name, a.xact_start
 ORDER BY min(c.relname) IS NULL, a.xact_start LIMIT 3
 """)

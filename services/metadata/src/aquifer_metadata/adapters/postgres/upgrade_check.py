@@ -23,7 +23,9 @@ _LEASES: Final = (
     "lease_expires_at > now()"
 )
 _KAFKA_REPORTS: Final = f"""
-SELECT 'the plugin of Apache Kafka''s broker ' || broker_id, reported_at FROM kafka_broker WHERE reported_at > now() - interval '{_WATCH_S} s'
+SELECT 'the plugin of Apache Kafka''s broker ' || broker_id, reported_at
+FROM kafka_broker
+WHERE reported_at > now() - interval '{_WATCH_S} s'
 """
 _FEATURES: Final = text(
     "SELECT broker_id, features FROM broker WHERE alive AND lease_expires_at > now()"

@@ -21,8 +21,10 @@ PAGE: Final = 1_000
 
 IS_NAMED: Final = "topic_id = ANY(CAST(:topic_ids AS uuid[]))"
 _LIST: Final = f"""
-SELECT b.* FROM partition_bounds b
-WHERE (topic_id, partition) > (:topic_id, :partition) AND (:topic = '' OR topic_id = (SELECT topic_id FROM topic WHERE name = :topic))
+SELECT b.*
+FROM partition_bounds b
+WHERE (topic_id, partition) > (:topic_id, :partition)
+  AND (:topic = '' OR topic_id = (SELECT topic_id FROM topic WHERE name = :topic))
   AND {{named}}
 ORDER BY topic_id, partition LIMIT {PAGE}
 """
@@ -30,12 +32,18 @@ _LIST_ALL: Final = text(_LIST.format(named="true"))
 _LIST_SOME: Final = text(_LIST.format(named=IS_NAMED))
 _GIVEN: Final = "jsonb_populate_recordset(NULL::partition_bounds, CAST(:rows AS jsonb)) n"
 _RECORD: Final = text(f"""
-INSERT INTO partition_bounds AS b SELECT n.* FROM {_GIVEN} JOIN topic_partition USING (topic_id, partition)
-WHERE n.version = 1 OR EXISTS (SELECT FROM partition_bounds x WHERE (x.topic_id, x.partition) = (n.topic_id, n.partition))
+INSERT INTO partition_bounds AS b
+SELECT n.*
+FROM {_GIVEN}
+JOIN topic_partition USING (topic_id, partition)
+WHERE n.version = 1
+  OR EXISTS (
+    SELECT FROM partition_bounds x WHERE (x.topic_id, x.partition) = (n.topic_id, n.partition))
 ORDER BY topic_id, partition
-ON CONFLICT (topic_id, partition) DO UPDATE
-SET (start_offset, end_offset, leader_epoch, basis, losses, divergence, version)
-  = (excluded.start_offset, excluded.end_offset, excluded.leader_epoch, excluded.basis, excluded.losses, excluded.divergence, excluded.version)
+ON CONFLICT (topic_id, partition) DO UPDATE SET
+  (start_offset, end_offset, leader_epoch, basis, losses, divergence, version)
+  = (excluded.start_offset, excluded.end_offset, excluded.leader_epoch, excluded.basis,
+     excluded.losses, excluded.divergence, excluded.version)
 WHERE b.version = excluded.version - 1
 """)
 _WITH_LOSSES: Final = text(
@@ -49,8 +57,12 @@ ON CONFLICT (topic_id, partition) DO UPDATE SET start_offset = excluded.start_of
 WHERE b.start_offset < excluded.start_offset
 """)
 _RAISE_END: Final = text("""
-INSERT INTO partition_bounds AS b (topic_id, partition, leader_epoch, end_offset) VALUES (:topic_id, :partition, :leader_epoch, :offset)
-ON CONFLICT (topic_id, partition) DO UPDATE SET end_offset = :offset, leader_epoch = :leader_epoch, version = b.version + 1
+INSERT INTO partition_bounds AS b (topic_id, partition, leader_epoch, end_offset)
+VALUES (:topic_id, :partition, :leader_epoch, :offset)
+ON CONFLICT (topic_id, partition) DO UPDATE SET
+  end_offset = :offset,
+  leader_epoch = :leader_epoch,
+  version = b.version + 1
 WHERE b.end_offset < :offset
 """)
 _BEGIN: Final = text(f"""

@@ -31,24 +31,34 @@ _IS_NAMED: Final = "topic_id = ANY (CAST(:topic_ids AS uuid[]))"
 # The later of the two clocks counts, so that one which is behind cannot shorten the grace period.
 # Stored by 0.4.0: the old row of a restored topic, which this one replaces.
 _KEEP: Final = text(f"""
-INSERT INTO deleted_topic (topic_id, name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms)
+INSERT INTO deleted_topic (
+  topic_id, name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms)
 SELECT topic_id, name, configs, '[]',
-  (SELECT coalesce(jsonb_agg(o), '[]') FROM group_offset o WHERE o.topic = t.name AND coalesce(o.topic_id, t.topic_id) = t.topic_id),
+  (SELECT coalesce(jsonb_agg(o), '[]')
+   FROM group_offset o
+   WHERE o.topic = t.name AND coalesce(o.topic_id, t.topic_id) = t.topic_id),
   (SELECT coalesce(jsonb_agg(s), '[]') FROM share_state s WHERE s.topic_id = t.topic_id),
   now_ms, now_ms + :grace_ms
-FROM topic t, greatest(:now_ms, {DATABASE_NOW_MS}) now_ms WHERE {_IS_NAMED}
-ON CONFLICT (topic_id) DO UPDATE
-SET (name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms, restored_from) = (excluded.name, excluded.configs,
-  excluded.partitions, excluded.group_offsets, excluded.share_states, excluded.deleted_ms, excluded.kept_until_ms, NULL)
+FROM topic t, greatest(:now_ms, {DATABASE_NOW_MS}) now_ms
+WHERE {_IS_NAMED}
+ON CONFLICT (topic_id) DO UPDATE SET
+  (name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms, restored_from)
+  = (excluded.name, excluded.configs, excluded.partitions, excluded.group_offsets,
+     excluded.share_states, excluded.deleted_ms, excluded.kept_until_ms, NULL)
 """)
 _BEGIN_EPOCHS: Final = text(f"""
-UPDATE topic_partition SET leader_epoch = leader_epoch + 1, partition_epoch = partition_epoch + 1, log_ends = '{{}}' WHERE {_IS_NAMED}
+UPDATE topic_partition
+SET leader_epoch = leader_epoch + 1, partition_epoch = partition_epoch + 1, log_ends = '{{}}'
+WHERE {_IS_NAMED}
 """)
 # Only a rebuild leaves the partitions of a saved topic unmarked.
 _RESTORE_STARTS: Final = text("""
-UPDATE remote_log_partition r SET earliest_log_offset = greatest(earliest_log_offset, (kept ->> 'log_start_offset')::bigint)
+UPDATE remote_log_partition r
+SET earliest_log_offset = greatest(earliest_log_offset, (kept ->> 'log_start_offset')::bigint)
 FROM deleted_topic d, jsonb_array_elements(d.partitions) WITH ORDINALITY p (kept, number)
-WHERE d.topic_id = :topic_id AND (r.topic_id, r.partition) = (d.topic_id, number - 1) AND r.delete_state IS NULL
+WHERE d.topic_id = :topic_id
+  AND (r.topic_id, r.partition) = (d.topic_id, number - 1)
+  AND r.delete_state IS NULL
 """)
 SAVED_ON: Final = f"""ARRAY(
   SELECT DISTINCT replica::int FROM jsonb_path_query(d.partitions, '$[*].replicas[*]') replica

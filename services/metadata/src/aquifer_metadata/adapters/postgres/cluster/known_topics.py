@@ -51,13 +51,20 @@ FROM cluster_recovery
 """)
 
 _HAS_SEGMENTS = text(f"""
-SELECT EXISTS (SELECT FROM remote_log_segment WHERE topic_id = :topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
+SELECT
+  EXISTS (
+    SELECT FROM remote_log_segment
+    WHERE topic_id = :topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
   AND NOT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id)
 """)
 
 _NOTE_EPOCHS = text("""
-UPDATE cluster SET deleted_leader_epoch = highest
-FROM (SELECT max(leader_epoch) AS highest FROM topic_partition WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))) deleted
+UPDATE cluster
+SET deleted_leader_epoch = highest
+FROM (
+  SELECT max(leader_epoch) AS highest
+  FROM topic_partition
+  WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))) deleted
 WHERE highest > deleted_leader_epoch
 """)
 

@@ -22,27 +22,55 @@ _EXCHANGE: Final = text(f"""
 WITH stored AS (
   INSERT INTO process AS p (process_id, service, state, report, started_at, reported_at)
   SELECT (r ->> 0)::bigint, r ->> 1, r ->> 2, decode(r ->> 4, 'hex'), heard_at, heard_at
-  FROM jsonb_array_elements(CAST(:reports AS jsonb)) r, LATERAL (SELECT now() - (r ->> 3)::bigint * interval '1 ms') t(heard_at) ORDER BY 1
-  ON CONFLICT (process_id) DO UPDATE SET state = excluded.state, report = excluded.report, reported_at = excluded.reported_at
-  WHERE p.state <> '{STOPPED}' AND (excluded.state = '{STOPPED}' OR p.reported_at NOT BETWEEN excluded.reported_at AND clock_timestamp())
+  FROM jsonb_array_elements(CAST(:reports AS jsonb)) r,
+    LATERAL (SELECT now() - (r ->> 3)::bigint * interval '1 ms') t(heard_at)
+  ORDER BY 1
+  ON CONFLICT (process_id) DO UPDATE SET
+    state = excluded.state,
+    report = excluded.report,
+    reported_at = excluded.reported_at
+  WHERE p.state <> '{STOPPED}'
+    AND (
+      excluded.state = '{STOPPED}'
+      OR p.reported_at NOT BETWEEN excluded.reported_at AND clock_timestamp())
   RETURNING *),
-others AS (SELECT * FROM process WHERE process_id NOT IN (SELECT process_id FROM stored)),
+others AS (
+  SELECT *
+  FROM process
+  WHERE process_id NOT IN (SELECT process_id FROM stored)),
 pruned AS (
-  DELETE FROM process WHERE process_id IN (
-    SELECT process_id FROM (
-      SELECT *, row_number() OVER (PARTITION BY service ORDER BY reported_at DESC) AS place FROM others
+  DELETE FROM process
+  WHERE process_id IN (
+    SELECT process_id
+    FROM (
+      SELECT *, row_number() OVER (PARTITION BY service ORDER BY reported_at DESC) AS place
+      FROM others
       WHERE state IN ('{STOPPED}', '{SILENT}', '{FORGOTTEN}')) gone
     WHERE place > 200 OR reported_at < now() - interval '30 days'))
-SELECT (SELECT jsonb_agg(jsonb_build_array(process_id, state, encode(report, 'hex'), {_AGE_MS.format("started_at")}, {_AGE_MS.format("reported_at")}))
-    FROM (TABLE stored UNION ALL TABLE others) p) AS processes,
+SELECT
+  (SELECT jsonb_agg(jsonb_build_array(
+     process_id, state, encode(report, 'hex'),
+     {_AGE_MS.format("started_at")}, {_AGE_MS.format("reported_at")}))
+   FROM (TABLE stored UNION ALL TABLE others) p) AS processes,
   ARRAY(SELECT address FROM journal_shard WHERE lease_expires_at > now()) AS owners,
-  EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) AS has_nodes, (SELECT level FROM cluster) AS level, {_LOCAL_COMMIT},
-  (SELECT count(*) FROM journal_shard s WHERE (lease_expires_at <= clock_timestamp() OR problem <> '')
-    AND EXISTS (SELECT FROM coordinated_log l JOIN topic USING (topic_id) WHERE l.shard = s.shard)) AS unserved
+  EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) AS has_nodes,
+  (SELECT level FROM cluster) AS level,
+  {_LOCAL_COMMIT},
+  (SELECT count(*)
+   FROM journal_shard s
+   WHERE (lease_expires_at <= clock_timestamp() OR problem <> '')
+     AND EXISTS (
+       SELECT FROM coordinated_log l
+       JOIN topic USING (topic_id)
+       WHERE l.shard = s.shard)) AS unserved
 """)
 _MARK: Final = text(f"""
-UPDATE process SET state = :state WHERE process_id = ANY(CAST(:ids AS bigint[])) AND state NOT IN ('{STOPPED}', '{FORGOTTEN}')
-  AND {_AGE_MS.format("reported_at")} > {SILENT_MS} RETURNING {_LOCAL_COMMIT}
+UPDATE process
+SET state = :state
+WHERE process_id = ANY(CAST(:ids AS bigint[]))
+  AND state NOT IN ('{STOPPED}', '{FORGOTTEN}')
+  AND {_AGE_MS.format("reported_at")} > {SILENT_MS}
+RETURNING {_LOCAL_COMMIT}
 """)
 
 

@@ -16,9 +16,15 @@ _REBUILD_JUMP: Final = 100_000
 """A rebuild raises the cluster's version by more than this."""
 # A step is stored as an array, in which 1 is its end offset and 4 the end of its grace period.
 _OWING_UNTIERED: Final = text(f"""
-SELECT DISTINCT p.topic FROM kept_start k JOIN remote_log_partition p USING (topic_id, partition)
-CROSS JOIN jsonb_array_elements(k.steps) step WHERE (step ->> 4)::bigint > {DATABASE_NOW_MS} AND (step ->> 1)::bigint > (
-  SELECT coalesce(max(highest_offset) + 1, 0) FROM remote_log_epoch x WHERE (x.topic_id, x.partition) = (k.topic_id, k.partition))
+SELECT DISTINCT p.topic
+FROM kept_start k
+JOIN remote_log_partition p USING (topic_id, partition)
+CROSS JOIN jsonb_array_elements(k.steps) step
+WHERE (step ->> 4)::bigint > {DATABASE_NOW_MS}
+  AND (step ->> 1)::bigint > (
+    SELECT coalesce(max(highest_offset) + 1, 0)
+    FROM remote_log_epoch x
+    WHERE (x.topic_id, x.partition) = (k.topic_id, k.partition))
 """)
 
 

@@ -43,10 +43,15 @@ _HAS_WORK: Final = select(
 # to the journal and its mirror.
 _SEED: Final = text("""
 INSERT INTO coordinated_log (
-  topic_id, partition, shard, leader_epoch, log_start_offset, released_offset, released_epoch, end_offset, producers)
-SELECT topic_id, partition, chosen.shard, leader_epoch, log_start_offset, target_offset, released_epoch, target_offset, producers
-FROM conversion_report JOIN topic_partition USING (topic_id, partition, leader_epoch)
-JOIN unnest(CAST(:partitions AS int[]), CAST(:shards AS int[])) chosen (partition, shard) USING (partition) WHERE topic_id = :topic_id
+  topic_id, partition, shard, leader_epoch, log_start_offset, released_offset, released_epoch,
+  end_offset, producers)
+SELECT topic_id, partition, chosen.shard, leader_epoch, log_start_offset, target_offset,
+  released_epoch, target_offset, producers
+FROM conversion_report
+JOIN topic_partition USING (topic_id, partition, leader_epoch)
+JOIN unnest(CAST(:partitions AS int[]), CAST(:shards AS int[])) chosen (partition, shard)
+  USING (partition)
+WHERE topic_id = :topic_id
 """)
 _HOLD_REPORTS: Final = text(
     "SELECT FROM conversion_report WHERE topic_id = :topic_id ORDER BY partition FOR SHARE"

@@ -28,20 +28,36 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 _PARTITION_LAGS: Final = {
     # The position is the one that OffsetFetch returns: see `without_lost_records`.
     LagKind.CONSUMER: """
-SELECT group_id, led.topic_id, end_offset - CASE WHEN resumed_at = '[]' OR leader_epoch < 0 THEN "offset"
-  ELSE least("offset", (SELECT min(CAST(resumed ->> 1 AS bigint)) FROM jsonb_array_elements(resumed_at) resumed
-    WHERE CAST(resumed ->> 0 AS int) > leader_epoch)) END AS lag
-FROM led, LATERAL (SELECT * FROM group_offset WHERE topic = led.topic AND partition = led.partition OFFSET 0) group_offset
-WHERE "offset" >= 0 AND coalesce(group_offset.topic_id, led.topic_id) = led.topic_id
-""",
+        SELECT group_id, led.topic_id,
+          end_offset - CASE
+            WHEN resumed_at = '[]' OR leader_epoch < 0 THEN "offset"
+            ELSE least(
+              "offset",
+              (SELECT min(CAST(resumed ->> 1 AS bigint))
+               FROM jsonb_array_elements(resumed_at) resumed
+               WHERE CAST(resumed ->> 0 AS int) > leader_epoch))
+          END AS lag
+        FROM led,
+          LATERAL (
+            SELECT *
+            FROM group_offset
+            WHERE topic = led.topic AND partition = led.partition OFFSET 0) group_offset
+        WHERE "offset" >= 0 AND coalesce(group_offset.topic_id, led.topic_id) = led.topic_id
+    """,
     # As in DescribeShareGroupOffsets. A range is a `DeliveryRange`.
     LagKind.SHARE: """
-SELECT group_id, led.topic_id, end_offset - start_offset - (
-  SELECT coalesce(sum(CAST(span ->> 1 AS bigint) - CAST(span ->> 0 AS bigint) + 1), 0)
-  FROM jsonb_array_elements(ranges) span WHERE CAST(span ->> 3 AS boolean)) AS lag
-FROM led, LATERAL (SELECT * FROM share_state WHERE topic_id = led.topic_id AND partition = led.partition OFFSET 0) share_state
-WHERE start_offset >= 0
-""",
+        SELECT group_id, led.topic_id,
+          end_offset - start_offset - (
+            SELECT coalesce(sum(CAST(span ->> 1 AS bigint) - CAST(span ->> 0 AS bigint) + 1), 0)
+            FROM jsonb_array_elements(ranges) span
+            WHERE CAST(span ->> 3 AS boolean)) AS lag
+        FROM led,
+          LATERAL (
+            SELECT *
+            FROM share_state
+            WHERE topic_id = led.topic_id AND partition = led.partition OFFSET 0) share_state
+        WHERE start_offset >= 0
+    """,
 }
 # With outdated statistics, or a plan kept from when a table was small, each probe may scan the table.
 # Compiling the statement would take longer than running it.
@@ -51,21 +67,27 @@ SELECT set_config('enable_seqscan', 'off', true), set_config('plan_cache_mode', 
 """)
 _QUERIES: Final = {
     kind: text(f"""
-WITH led AS MATERIALIZED (
-  SELECT ends.*, (SELECT name FROM topic WHERE topic_id = ends.topic_id) AS topic, resumed_at
-  FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:end_offsets AS bigint[]))
-    ends (topic_id, partition, end_offset),
-  LATERAL (SELECT leader, resumed_at FROM topic_partition WHERE topic_id = ends.topic_id AND partition = ends.partition OFFSET 0) p
-  WHERE leader = :broker_id
-), summed AS (
-  SELECT group_id, topic_id, sum(greatest(lag, 0)) AS lag FROM ({lags}) lags GROUP BY group_id, topic_id
-)
-SELECT group_id, topic_id, lag, total_count, total_lag FROM (
-  SELECT *, count(*) OVER topic AS total_count, sum(lag) OVER topic AS total_lag,
-    row_number() OVER (topic ORDER BY lag DESC, group_id) AS rank
-  FROM summed WINDOW topic AS (PARTITION BY topic_id)) ranked
-WHERE rank <= :limit
-""").columns(group_id=ClientText)
+        WITH led AS MATERIALIZED (
+          SELECT ends.*, (SELECT name FROM topic WHERE topic_id = ends.topic_id) AS topic, resumed_at
+          FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:end_offsets AS bigint[]))
+              ends (topic_id, partition, end_offset),
+            LATERAL (
+              SELECT leader, resumed_at
+              FROM topic_partition
+              WHERE topic_id = ends.topic_id AND partition = ends.partition OFFSET 0) p
+          WHERE leader = :broker_id),
+        summed AS (
+          SELECT group_id, topic_id, sum(greatest(lag, 0)) AS lag
+          FROM ({lags}) lags
+          GROUP BY group_id, topic_id)
+        SELECT group_id, topic_id, lag, total_count, total_lag
+        FROM (
+          SELECT *, count(*) OVER topic AS total_count, sum(lag) OVER topic AS total_lag,
+            row_number() OVER (topic ORDER BY lag DESC, group_id) AS rank
+          FROM summed
+          WINDOW topic AS (PARTITION BY topic_id)) ranked
+        WHERE rank <= :limit
+    """).columns(group_id=ClientText)
     for kind, lags in _PARTITION_LAGS.items()
 }
 _CONSUMED: Final = {

@@ -59,17 +59,29 @@ WHERE o.topic = t.name AND o.partition = r.partition AND "offset" > resume_offse
 """,
         # The new records are in no gap either.
         f"""
-WITH reused AS (
-  DELETE FROM offset_gap g USING {RESUMED}
-  WHERE g.topic_id = r.topic_id AND g.partition = r.partition AND start_offset >= resume_offset)
-UPDATE offset_gap g SET end_offset = resume_offset FROM {RESUMED}
-WHERE g.topic_id = r.topic_id AND g.partition = r.partition AND start_offset < resume_offset AND end_offset > resume_offset
-""",
+        WITH reused AS (
+          DELETE FROM offset_gap g
+          USING {RESUMED}
+          WHERE g.topic_id = r.topic_id
+            AND g.partition = r.partition
+            AND start_offset >= resume_offset)
+        UPDATE offset_gap g
+        SET end_offset = resume_offset
+        FROM {RESUMED}
+        WHERE g.topic_id = r.topic_id
+          AND g.partition = r.partition
+          AND start_offset < resume_offset
+          AND end_offset > resume_offset
+        """,
         # Resetting the token ends the claim of a former leader that is still running.
         f"""
-UPDATE share_state s SET token = 0, start_offset = least(start_offset, resume_offset), ranges = {_CLIPPED_RANGES.format(ranges="ranges")}
-FROM {RESUMED} WHERE s.topic_id = r.topic_id AND s.partition = r.partition
-""",
+        UPDATE share_state s
+        SET token = 0,
+          start_offset = least(start_offset, resume_offset),
+          ranges = {_CLIPPED_RANGES.format(ranges="ranges")}
+        FROM {RESUMED}
+        WHERE s.topic_id = r.topic_id AND s.partition = r.partition
+        """,
         _IN_TRASH,
     )
 )

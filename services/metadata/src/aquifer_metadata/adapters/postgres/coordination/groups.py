@@ -34,14 +34,23 @@ _NAMES = ", ".join(f'"{name}"' for name in _COLUMNS)
 _COMMIT = DriverStatement(f"""
 WITH stored AS (
   INSERT INTO group_offset AS o ({_NAMES}, awaited_sequence)
-  SELECT {_NAMES}, 0 FROM json_populate_recordset(NULL::group_offset, CAST(%(rows)s AS json))
-  ON CONFLICT (group_id, topic, partition) DO UPDATE SET {", ".join(f'"{name}" = excluded."{name}"' for name in _REPLACED)},
+  SELECT {_NAMES}, 0
+  FROM json_populate_recordset(NULL::group_offset, CAST(%(rows)s AS json))
+  ON CONFLICT (group_id, topic, partition) DO UPDATE SET
+    {", ".join(f'"{name}" = excluded."{name}"' for name in _REPLACED)},
     awaited_sequence = CASE
-      WHEN o.awaited_sequence = 0 OR excluded."offset" < o."offset" OR (o."offset" < 0 AND excluded."offset" >= 0)
-        OR o.topic_id <> excluded.topic_id THEN 0
-      WHEN o.awaited_sequence > coalesce((SELECT stored_sequence FROM awaited_manifest), 0) THEN o.awaited_sequence END
+      WHEN o.awaited_sequence = 0
+        OR excluded."offset" < o."offset"
+        OR (o."offset" < 0 AND excluded."offset" >= 0)
+        OR o.topic_id <> excluded.topic_id
+        THEN 0
+      WHEN o.awaited_sequence > coalesce((SELECT stored_sequence FROM awaited_manifest), 0)
+        THEN o.awaited_sequence
+    END
   RETURNING group_id, topic, partition, awaited_sequence)
-SELECT group_id, topic, partition FROM stored WHERE awaited_sequence IS NOT NULL
+SELECT group_id, topic, partition
+FROM stored
+WHERE awaited_sequence IS NOT NULL
 """)
 _KEY = ("group_id", "topic", "partition", "offset")
 
@@ -49,11 +58,16 @@ _KEY = ("group_id", "topic", "partition", "offset")
 def _marking(value: str, condition: str) -> TextClause:
     """Sets `awaited_sequence` in the given rows. It skips a row that has changed since the statement began."""
     return text(f"""
-UPDATE group_offset SET awaited_sequence = {value} WHERE ctid = ANY (ARRAY(
-  SELECT o.ctid FROM group_offset o JOIN unnest({", ".join(f":{name}" for name in _KEY)}) n (group_id, topic, partition, "offset")
-    USING (group_id, topic, partition, "offset")
-  WHERE awaited_sequence {condition} FOR UPDATE OF o SKIP LOCKED))
-""").bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _KEY))
+        UPDATE group_offset
+        SET awaited_sequence = {value}
+        WHERE ctid = ANY (ARRAY(
+          SELECT o.ctid
+          FROM group_offset o
+          JOIN unnest({", ".join(f":{name}" for name in _KEY)}) n (group_id, topic, partition, "offset")
+            USING (group_id, topic, partition, "offset")
+          WHERE awaited_sequence {condition}
+          FOR UPDATE OF o SKIP LOCKED))
+    """).bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _KEY))
 
 
 # The commit cannot take this number itself, because an export may begin before the commit has ended.

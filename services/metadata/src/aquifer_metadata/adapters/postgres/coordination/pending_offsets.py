@@ -36,14 +36,22 @@ SELECT id, producer FROM unnest(:ids) id, LATERAL (
     .columns(id=ClientText)
 )
 _STAGE: Final = text("""
-INSERT INTO pending_group_offset (transactional_id, group_id, topic_id, partition, "offset", leader_epoch, metadata, commit_timestamp_ms)
+INSERT INTO pending_group_offset (
+  transactional_id, group_id, topic_id, partition, "offset", leader_epoch, metadata,
+  commit_timestamp_ms)
 SELECT id, group_id, topic_id, partition, "offset", leader_epoch, metadata, commit_timestamp_ms
-FROM unnest(:ids, :group_ids, CAST(:topic AS text[]), CAST(:partition AS int[]), CAST(:offset AS bigint[]), CAST(:leader_epoch AS int[]),
-    :metadata, CAST(:commit_timestamp_ms AS bigint[]), CAST(:topic_ids AS uuid[]))
+FROM unnest(
+    :ids, :group_ids, CAST(:topic AS text[]), CAST(:partition AS int[]), CAST(:offset AS bigint[]),
+    CAST(:leader_epoch AS int[]), :metadata, CAST(:commit_timestamp_ms AS bigint[]),
+    CAST(:topic_ids AS uuid[]))
   given (id, group_id, name, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, named_id)
-  JOIN topic USING (name) WHERE topic_id = coalesce(named_id, topic_id)
-ON CONFLICT (transactional_id, group_id, topic_id, partition) DO UPDATE SET "offset" = excluded."offset",
-  leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms
+JOIN topic USING (name)
+WHERE topic_id = coalesce(named_id, topic_id)
+ON CONFLICT (transactional_id, group_id, topic_id, partition) DO UPDATE SET
+  "offset" = excluded."offset",
+  leader_epoch = excluded.leader_epoch,
+  metadata = excluded.metadata,
+  commit_timestamp_ms = excluded.commit_timestamp_ms
 """).bindparams(_IDS, _GROUP_IDS, _METADATA)
 _STAGED_FIELDS: Final = (
     "topic",
@@ -62,22 +70,36 @@ _COUNT: Final = (
     .columns(id=ClientText)
 )
 _COMMIT: Final = """
-INSERT INTO group_offset (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id)
+INSERT INTO group_offset (
+  group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id)
 SELECT group_id, name, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id
-FROM pending JOIN topic USING (topic_id) ORDER BY group_id, name COLLATE "C", partition
-ON CONFLICT (group_id, topic, partition) DO UPDATE SET "offset" = excluded."offset",
-  leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms,
-  retention_ms = NULL, topic_id = excluded.topic_id
+FROM pending
+JOIN topic USING (topic_id)
+ORDER BY group_id, name COLLATE "C", partition
+ON CONFLICT (group_id, topic, partition) DO UPDATE SET
+  "offset" = excluded."offset",
+  leader_epoch = excluded.leader_epoch,
+  metadata = excluded.metadata,
+  commit_timestamp_ms = excluded.commit_timestamp_ms,
+  retention_ms = NULL,
+  topic_id = excluded.topic_id
 """
 # Of two transactions with an offset of one partition, the later offset wins. It returns those of
 # topics that were deleted meanwhile.
 _RESOLVE: Final = text(f"""
-WITH decided AS (DELETE FROM pending_group_offset WHERE transactional_id = ANY (:ids) RETURNING *),
+WITH decided AS (
+  DELETE FROM pending_group_offset
+  WHERE transactional_id = ANY (:ids)
+  RETURNING *),
 pending AS (
-  SELECT DISTINCT ON (group_id, topic_id, partition) * FROM decided WHERE transactional_id = ANY (:committed)
+  SELECT DISTINCT ON (group_id, topic_id, partition) *
+  FROM decided
+  WHERE transactional_id = ANY (:committed)
   ORDER BY group_id, topic_id, partition, commit_timestamp_ms DESC, transactional_id),
 committed AS ({_COMMIT})
-SELECT CAST(jsonb_agg(pending) AS text) FROM pending WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = pending.topic_id)
+SELECT CAST(jsonb_agg(pending) AS text)
+FROM pending
+WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = pending.topic_id)
 """).bindparams(_IDS, _COMMITTED)
 _LEFT: Final = (
     "WITH pending AS (SELECT * FROM jsonb_populate_recordset(NULL::pending_group_offset, "
@@ -85,15 +107,22 @@ _LEFT: Final = (
 )
 # The second statement covers a topic that has been restored meanwhile.
 _RESOLVE_LEFT: Final = (
-    text(f"""{_LEFT}
-UPDATE deleted_topic d SET group_offsets = (
-  SELECT jsonb_agg(saved) FROM (
-    SELECT DISTINCT ON (saved -> 'group_id', saved -> 'partition') saved FROM (
-      SELECT to_jsonb(p) - 'transactional_id' || jsonb_build_object('topic', d.name), 0 FROM pending p WHERE p.topic_id = d.topic_id
-      UNION ALL SELECT jsonb_array_elements(d.group_offsets), 1) both_kinds (saved, age)
-    ORDER BY saved -> 'group_id', saved -> 'partition', age) latest)
-WHERE topic_id IN (SELECT topic_id FROM pending)
-"""),
+    text(f"""
+        {_LEFT}
+        UPDATE deleted_topic d
+        SET group_offsets = (
+          SELECT jsonb_agg(saved)
+          FROM (
+            SELECT DISTINCT ON (saved -> 'group_id', saved -> 'partition') saved
+            FROM (
+              SELECT to_jsonb(p) - 'transactional_id' || jsonb_build_object('topic', d.name), 0
+              FROM pending p
+              WHERE p.topic_id = d.topic_id
+              UNION ALL
+              SELECT jsonb_array_elements(d.group_offsets), 1) both_kinds (saved, age)
+            ORDER BY saved -> 'group_id', saved -> 'partition', age) latest)
+        WHERE topic_id IN (SELECT topic_id FROM pending)
+    """),
     text(f"{_LEFT} {_COMMIT}"),
 )
 

@@ -30,17 +30,31 @@ HORIZON: Final = "horizon"
 _CURSOR: Final = re.compile(r"(\w+)/(\d{1,18}):(\d{1,18}):((?:\d{1,18},)*\d{1,18})?", re.ASCII)
 # A crash resets the statistics, but does not restart the postmaster.
 _NOW: Final = text(f"""
-SELECT left(encode(sha256(convert_to(concat_ws(' ', pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time(),
-  (SELECT oid FROM pg_database WHERE datname = current_database()), CAST(CAST('change_mark' AS regclass) AS oid),
-  (SELECT cluster_id || version / {RESTORE_VERSION_GAP} FROM cluster)), 'UTF8')), 'hex'), 32) || '/' || pg_current_snapshot()
+SELECT
+  left(
+    encode(
+      sha256(convert_to(
+        concat_ws(
+          ' ', pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time(),
+          (SELECT oid FROM pg_database WHERE datname = current_database()),
+          CAST(CAST('change_mark' AS regclass) AS oid),
+          (SELECT cluster_id || version / {RESTORE_VERSION_GAP} FROM cluster)),
+        'UTF8')),
+      'hex'),
+    32)
+  || '/' || pg_current_snapshot()
 """)
 _IS_VOID: Final = text(
     f"SELECT EXISTS (SELECT FROM change_mark WHERE subject = '{HORIZON}' AND xid >= :oldest AND xid < :until)"
 )
 _MARKS: Final = text("""
-SELECT subject, group_id, topic FROM change_mark WHERE subject = ANY(:subjects) AND xid >= :next AND xid < :until
+SELECT subject, group_id, topic
+FROM change_mark
+WHERE subject = ANY(:subjects) AND xid >= :next AND xid < :until
 UNION
-SELECT subject, group_id, topic FROM change_mark WHERE subject = ANY(:subjects) AND xid = ANY(CAST(:running AS bigint[]))
+SELECT subject, group_id, topic
+FROM change_mark
+WHERE subject = ANY(:subjects) AND xid = ANY(CAST(:running AS bigint[]))
 """).columns(group_id=ClientText)
 _OLDEST_RUNNING: Final = text(
     "SELECT CAST(CAST(pg_snapshot_xmin(pg_current_snapshot()) AS text) AS bigint)"
@@ -48,15 +62,29 @@ _OLDEST_RUNNING: Final = text(
 # Marks of transactions that have not begun came with a dump of another server.
 _PRUNE: Final = text(f"""
 WITH pruned AS (
-  DELETE FROM change_mark WHERE ctid = ANY(ARRAY(
-    (SELECT ctid FROM change_mark WHERE subject = ANY(:subjects) AND xid < :below LIMIT {_PRUNED_AT_ONCE})
+  DELETE FROM change_mark
+  WHERE ctid = ANY(ARRAY(
+    (SELECT ctid
+     FROM change_mark
+     WHERE subject = ANY(:subjects) AND xid < :below
+     LIMIT {_PRUNED_AT_ONCE})
     UNION ALL
-    (SELECT ctid FROM change_mark WHERE subject = ANY(:subjects || ARRAY['{HORIZON}'])
-       AND xid >= CAST(CAST(pg_snapshot_xmax(pg_current_snapshot()) AS text) AS bigint) LIMIT {_PRUNED_AT_ONCE})))
+    (SELECT ctid
+     FROM change_mark
+     WHERE subject = ANY(:subjects || ARRAY['{HORIZON}'])
+       AND xid >= CAST(CAST(pg_snapshot_xmax(pg_current_snapshot()) AS text) AS bigint)
+     LIMIT {_PRUNED_AT_ONCE})))
   RETURNING xid),
 highest AS (SELECT max(xid) AS xid FROM pruned WHERE xid < :below),
-raised AS (INSERT INTO change_mark SELECT '{HORIZON}', xid, '', '' FROM highest WHERE xid IS NOT NULL ON CONFLICT DO NOTHING),
-replaced AS (DELETE FROM change_mark WHERE subject = '{HORIZON}' AND xid < (SELECT xid FROM highest))
+raised AS (
+  INSERT INTO change_mark
+  SELECT '{HORIZON}', xid, '', ''
+  FROM highest
+  WHERE xid IS NOT NULL
+  ON CONFLICT DO NOTHING),
+replaced AS (
+  DELETE FROM change_mark
+  WHERE subject = '{HORIZON}' AND xid < (SELECT xid FROM highest))
 SELECT count(*) FROM pruned
 """)
 

@@ -47,13 +47,21 @@ _MAX_CALLERS: Final = 4096
 # nothing. Only roles with pg_read_all_stats see LSNs, so others know a WAL archiver only by its
 # name.
 _OBSERVE: Final = DriverStatement("""
-SELECT concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()), pg_conf_load_time(), statement_timestamp(),
-  current_setting('fsync') = 'on', current_setting('synchronous_standby_names'),
-  (SELECT coalesce(json_agg(json_build_array(application_name,
-      application_name NOT IN ('pg_receivewal', 'barman_receive_wal') AND (flush_lsn IS NULL OR replay_lsn IS NOT NULL)
-      AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active_pid = pid))), '[]')
-    FROM pg_stat_replication WHERE application_name NOT IN ('pg_basebackup', 'barman_streaming_backup')),
-  ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active)
+SELECT concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()),
+  pg_conf_load_time(), statement_timestamp(), current_setting('fsync') = 'on',
+  current_setting('synchronous_standby_names'),
+  (SELECT coalesce(
+     json_agg(json_build_array(
+       application_name,
+       application_name NOT IN ('pg_receivewal', 'barman_receive_wal')
+         AND (flush_lsn IS NULL OR replay_lsn IS NOT NULL)
+         AND NOT EXISTS (
+           SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active_pid = pid))),
+     '[]')
+   FROM pg_stat_replication
+   WHERE application_name NOT IN ('pg_basebackup', 'barman_streaming_backup')),
+  ARRAY(
+    SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active)
 """)
 
 

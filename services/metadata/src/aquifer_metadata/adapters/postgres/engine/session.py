@@ -49,8 +49,10 @@ _DURABLE_COMMIT: Final = """
 SELECT CASE WHEN mode IN ('off', 'local') THEN 'on' ELSE mode END FROM current_setting('synchronous_commit') AS mode
 """
 _UNMARKED_SCHEMA: Final = """
-SELECT relnamespace::regnamespace::text FROM pg_class
-WHERE oid = to_regclass('remote_log_segment') AND obj_description(to_regclass('alembic_version'), 'pg_class') IS DISTINCT FROM %s
+SELECT relnamespace::regnamespace::text
+FROM pg_class
+WHERE oid = to_regclass('remote_log_segment')
+  AND obj_description(to_regclass('alembic_version'), 'pg_class') IS DISTINCT FROM %s
 """
 
 

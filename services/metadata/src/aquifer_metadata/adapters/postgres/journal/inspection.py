@@ -30,11 +30,16 @@ _PAGE_BYTES: Final = 1 << 20
 
 _CHECKPOINTS: Final = text("SELECT shard, checkpoint_sequence, head_sequence FROM journal_shard")
 _ROUNDS: Final = text(f"""
-SELECT sequence, data FROM (
+SELECT sequence, data
+FROM (
   SELECT *, sum(length(data)) OVER (ORDER BY sequence) - length(data) AS before
   FROM (
-    SELECT * FROM journal WHERE shard = :shard AND sequence > :after AND sequence <= :head ORDER BY sequence LIMIT 1000) page
-) sized WHERE before < {_PAGE_BYTES} ORDER BY sequence
+    SELECT *
+    FROM journal
+    WHERE shard = :shard AND sequence > :after AND sequence <= :head
+    ORDER BY sequence LIMIT 1000) page) sized
+WHERE before < {_PAGE_BYTES}
+ORDER BY sequence
 """)
 _CHUNKS: Final = text(f"""
 SELECT partition, end_offset, entries FROM (
@@ -45,7 +50,10 @@ SELECT partition, end_offset, entries FROM (
 """)
 _SAMPLED_FILES: Final = 16
 _NEWEST_CHUNKS: Final = text(f"""
-SELECT entries FROM coordinated_chunk ORDER BY last_wal_epoch DESC, topic_id, partition, end_offset DESC LIMIT {_SAMPLED_FILES}
+SELECT entries
+FROM coordinated_chunk
+ORDER BY last_wal_epoch DESC, topic_id, partition, end_offset DESC
+LIMIT {_SAMPLED_FILES}
 """)
 _NEEDED_FROM: Final = text("""
 SELECT partition, greatest(log_start_offset, released_offset) AS offset FROM coordinated_log WHERE topic_id = :topic_id
@@ -55,11 +63,15 @@ SELECT topic_id, partition, array_agg(ARRAY[first_wal_epoch, last_wal_epoch]) AS
 WHERE CAST(:topic_id AS uuid) IS NULL OR topic_id = :topic_id GROUP BY topic_id, partition
 """)
 _STATES: Final = text(f"""
-SELECT topic_id, partition, coalesce(t.name, r.topic, '') AS topic, tp.leader, r.delete_state, {KEEPS_WAL_FILES} AS paused,
-  k.epoch > (SELECT wal_floor FROM cluster) AS recent, greatest({NOW_MS} - k.epoch, 0) AS oldest_age_ms,
-  l.shard IS NOT NULL AS has_log, s.lease_expires_at > clock_timestamp() AS has_owner,
+SELECT topic_id, partition, coalesce(t.name, r.topic, '') AS topic, tp.leader, r.delete_state,
+  {KEEPS_WAL_FILES} AS paused,
+  k.epoch > (SELECT wal_floor FROM cluster) AS recent,
+  greatest({NOW_MS} - k.epoch, 0) AS oldest_age_ms,
+  l.shard IS NOT NULL AS has_log,
+  s.lease_expires_at > clock_timestamp() AS has_owner,
   EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = k.topic_id) AS is_in_trash
-FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS bigint[])) k (topic_id, partition, epoch)
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS bigint[]))
+  k (topic_id, partition, epoch)
 LEFT JOIN coordinated_log l USING (topic_id, partition)
 LEFT JOIN topic_partition tp USING (topic_id, partition)
 LEFT JOIN remote_log_partition r USING (topic_id, partition)

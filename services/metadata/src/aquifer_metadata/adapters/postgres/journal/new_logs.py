@@ -22,20 +22,27 @@ _KEYS: Final = (
     "unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) k (topic_id, partition)"
 )
 _START: Final = text(f"""
-INSERT INTO coordinated_log (topic_id, partition, shard, log_start_offset, released_offset, released_epoch, end_offset)
-SELECT topic_id, partition, coalesce(k.wanted, chosen.shard, {FIRST_SHARD}), start_offset, next_offset,
-  CASE WHEN next_offset > start_offset THEN last.epoch ELSE -1 END, next_offset
-FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:shards AS int[])) k (topic_id, partition, wanted)
+INSERT INTO coordinated_log (
+  topic_id, partition, shard, log_start_offset, released_offset, released_epoch, end_offset)
+SELECT topic_id, partition, coalesce(k.wanted, chosen.shard, {FIRST_SHARD}),
+  start_offset, next_offset,
+  CASE WHEN next_offset > start_offset THEN last.epoch ELSE -1 END,
+  next_offset
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:shards AS int[]))
+  k (topic_id, partition, wanted)
 LEFT JOIN topic_partition chosen USING (topic_id, partition)
 LEFT JOIN remote_log_partition p USING (topic_id, partition)
 LEFT JOIN LATERAL (
-  SELECT end_offset, min(start_offset) OVER () AS first_offset, (
-    SELECT max(epoch) FROM unnest(leader_epochs, leader_epoch_offsets) e (epoch, first) WHERE first <= end_offset) AS epoch
-  FROM remote_log_segment s WHERE s.topic_id = k.topic_id AND s.partition = k.partition AND state = {_FINISHED}
-  ORDER BY epoch DESC, end_offset DESC LIMIT 1) last ON true,
-LATERAL (
-  SELECT greatest(0, earliest_log_offset, first_offset) AS start_offset,
-    greatest(0, earliest_log_offset, last.end_offset + 1) AS next_offset) offsets
+    SELECT end_offset, min(start_offset) OVER () AS first_offset,
+      (SELECT max(epoch)
+       FROM unnest(leader_epochs, leader_epoch_offsets) e (epoch, first)
+       WHERE first <= end_offset) AS epoch
+    FROM remote_log_segment s
+    WHERE s.topic_id = k.topic_id AND s.partition = k.partition AND state = {_FINISHED}
+    ORDER BY epoch DESC, end_offset DESC LIMIT 1) last ON true,
+  LATERAL (
+    SELECT greatest(0, earliest_log_offset, first_offset) AS start_offset,
+      greatest(0, earliest_log_offset, last.end_offset + 1) AS next_offset) offsets
 ON CONFLICT DO NOTHING
 """)
 _SHOW_SHARDS: Final = text(f"""

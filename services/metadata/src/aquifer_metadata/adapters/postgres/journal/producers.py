@@ -22,15 +22,25 @@ _OF_LOG: Final = "(p.topic_id, p.partition) = (l.topic_id, l.partition)"
 # The length of a large value is known without reading it.
 _IS_STUB: Final = f"""CASE WHEN length(l.producers) = {STUB_BYTES}
   THEN substr(l.producers, 1, {len(STUB_PREFIX)}) = {_PREFIX} ELSE false END"""
-_SIZE: Final = f"""CASE WHEN {_IS_STUB}
-  THEN CAST(CAST('x' || encode(substr(l.producers, {len(STUB_PREFIX) + 1}), 'hex') AS bit(64)) AS bigint) ELSE length(l.producers) END"""
+_SIZE: Final = f"""
+CASE
+  WHEN {_IS_STUB} THEN CAST(
+    CAST('x' || encode(substr(l.producers, {len(STUB_PREFIX) + 1}), 'hex') AS bit(64)) AS bigint)
+  ELSE length(l.producers)
+END
+"""
 
 BRIEF: Final = f"""CASE WHEN length(l.producers) <= {SMALL_SNAPSHOT_BYTES} THEN l.producers
   ELSE {_PREFIX} || int8send(length(l.producers)) END"""
 """The snapshot of the log `l` if it is small, otherwise a stub."""
 
-PARTS: Final = f"""CASE WHEN {_IS_STUB}
-  THEN ARRAY(SELECT snapshot FROM coordinated_producers p WHERE {_OF_LOG} ORDER BY sequence) ELSE ARRAY[l.producers] END"""
+PARTS: Final = f"""
+CASE
+  WHEN {_IS_STUB}
+    THEN ARRAY(SELECT snapshot FROM coordinated_producers p WHERE {_OF_LOG} ORDER BY sequence)
+  ELSE ARRAY[l.producers]
+END
+"""
 """The snapshots that together are the producers of the log `l`, oldest first."""
 
 AMENDED: Final = f"""CASE WHEN n.producers = '' THEN l.producers

@@ -69,8 +69,11 @@ _LAST: Final = "ORDER BY shard DESC, head_sequence DESC LIMIT 1"
 _CURRENT_SHARDS: Final = f"""RECURSIVE shards AS (
   (SELECT * FROM journal_shard {_LAST}) UNION ALL
   SELECT below.* FROM shards, LATERAL (SELECT * FROM journal_shard WHERE shard < shards.shard {_LAST}) below)"""
-_IS_CLAIMED: Final = f"""(owner = %(owner)s
-  OR (lease_expires_at <= clock_timestamp() AND coalesce(shard = ANY (CAST(%(wanted)s AS int[])), shard = {FIRST_SHARD})))"""
+_IS_CLAIMED: Final = f"""
+(owner = %(owner)s
+ OR (lease_expires_at <= clock_timestamp()
+     AND coalesce(shard = ANY (CAST(%(wanted)s AS int[])), shard = {FIRST_SHARD})))
+"""
 _REPORT: Final = "CAST(%(reports)s AS jsonb) -> CAST(shard AS text)"
 _UNREACHABLE: Final = "brokers cannot reach it"
 # The votes of most brokers decide, and so do those of all that have not withdrawn. If all have, the
@@ -86,29 +89,49 @@ WHERE alive AND '{topology.COORDINATED_FEATURE}' = ANY (features)"""
 # The table `coordinator` has the standbys too.
 _CLAIM: Final = DriverStatement(
     f"""
-WITH {_CURRENT_SHARDS},
-verdict AS ({_VERDICT}),
-claimed AS (SELECT shard, head_sequence FROM shards WHERE {_IS_CLAIMED}),
-forgotten AS (
-  DELETE FROM coordinator WHERE address IN (
-    SELECT address FROM coordinator WHERE address <> %(address)s AND seen_at < now() - interval '1 hour'
-    FOR UPDATE SKIP LOCKED)),
-seen AS (
-  INSERT INTO coordinator (address, seen_at, impediment, wanted)
-  VALUES (%(address)s, now() - make_interval(secs => %(backdated_s)s),
-    CASE WHEN (TABLE verdict) THEN '{_UNREACHABLE}' ELSE %(impediment)s END, CAST(%(wanted)s AS int[]))
-  ON CONFLICT (address) DO UPDATE SET seen_at = excluded.seen_at, impediment = excluded.impediment, wanted = excluded.wanted)
-UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = coalesce({_REPORT} ->> 'problem', %(problem)s),
-  load = coalesce(CAST({_REPORT} ->> 'load' AS float8), 0),
-  batches_per_s = coalesce(CAST({_REPORT} ->> 'batches_per_s' AS float8), 0),
-  term = CASE WHEN owner = %(owner)s AND lease_expires_at > clock_timestamp() THEN term
-    ELSE greatest(term + 1, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint) END,
-  lease_expires_at = clock_timestamp() + interval '{LEASE_S} seconds'
-WHERE shard = ANY (ARRAY(SELECT shard FROM claimed)) AND {at_least("head_sequence", "(SELECT min(head_sequence) FROM claimed)")}
-  AND {_IS_CLAIMED} AND ((%(impediment)s = '' AND (owner = %(owner)s OR NOT (TABLE verdict))) OR NOT EXISTS (
-  SELECT FROM coordinator WHERE address <> %(address)s AND impediment = '' AND seen_at > now() - interval '3 seconds'))
-RETURNING shard
-""",
+    WITH {_CURRENT_SHARDS},
+    verdict AS ({_VERDICT}),
+    claimed AS (SELECT shard, head_sequence FROM shards WHERE {_IS_CLAIMED}),
+    forgotten AS (
+      DELETE FROM coordinator
+      WHERE address IN (
+        SELECT address
+        FROM coordinator
+        WHERE address <> %(address)s AND seen_at < now() - interval '1 hour'
+        FOR UPDATE SKIP LOCKED)),
+    seen AS (
+      INSERT INTO coordinator (address, seen_at, impediment, wanted)
+      VALUES (
+        %(address)s, now() - make_interval(secs => %(backdated_s)s),
+        CASE WHEN (TABLE verdict) THEN '{_UNREACHABLE}' ELSE %(impediment)s END,
+        CAST(%(wanted)s AS int[]))
+      ON CONFLICT (address) DO UPDATE SET
+        seen_at = excluded.seen_at,
+        impediment = excluded.impediment,
+        wanted = excluded.wanted)
+    UPDATE journal_shard
+    SET owner = %(owner)s,
+      address = %(address)s,
+      problem = coalesce({_REPORT} ->> 'problem', %(problem)s),
+      load = coalesce(CAST({_REPORT} ->> 'load' AS float8), 0),
+      batches_per_s = coalesce(CAST({_REPORT} ->> 'batches_per_s' AS float8), 0),
+      term = CASE
+        WHEN owner = %(owner)s AND lease_expires_at > clock_timestamp() THEN term
+        ELSE greatest(term + 1, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint)
+      END,
+      lease_expires_at = clock_timestamp() + interval '{LEASE_S} seconds'
+    WHERE shard = ANY (ARRAY(SELECT shard FROM claimed))
+      AND {at_least("head_sequence", "(SELECT min(head_sequence) FROM claimed)")}
+      AND {_IS_CLAIMED}
+      AND (
+        (%(impediment)s = '' AND (owner = %(owner)s OR NOT (TABLE verdict)))
+        OR NOT EXISTS (
+          SELECT FROM coordinator
+          WHERE address <> %(address)s
+            AND impediment = ''
+            AND seen_at > now() - interval '3 seconds'))
+    RETURNING shard
+    """,
     replan_runs=REPLAN_RUNS,
 )
 # Publishes a standby's address. A standby claims the shard as soon as a broker asks it, instead of
@@ -133,10 +156,14 @@ FROM cluster LEFT JOIN shards ON true ORDER BY shard
 # A rebuild holds the lease without an address, until it has set the head. It may leave out a shard
 # of an earlier generation.
 _IS_BEHIND: Final = text(f"""
-SELECT CASE WHEN shard = :shard THEN head_sequence ELSE 0 END FROM journal_shard
-WHERE (address <> '' OR lease_expires_at <= clock_timestamp()) AND (
-  (shard = :shard AND head_sequence < :sequence) OR (
-    shard = {FIRST_SHARD} AND head_sequence < :missing_below AND NOT EXISTS (SELECT FROM journal_shard WHERE shard = :shard)))
+SELECT CASE WHEN shard = :shard THEN head_sequence ELSE 0 END
+FROM journal_shard
+WHERE (address <> '' OR lease_expires_at <= clock_timestamp())
+  AND (
+    (shard = :shard AND head_sequence < :sequence)
+    OR (shard = {FIRST_SHARD}
+        AND head_sequence < :missing_below
+        AND NOT EXISTS (SELECT FROM journal_shard WHERE shard = :shard)))
 """)
 _OWNED: Final = (
     "shard = %(shard)s AND head_sequence = %(sequence)s AND term = %(term)s AND lease_expires_at "
@@ -190,16 +217,26 @@ ORDER BY producers_stored_at NULLS FIRST LIMIT 2000
 """)
 _SAVE: Final = f"""
 WITH saved AS (
-  UPDATE coordinated_log l SET leader_epoch = n.leader_epoch, log_start_offset = n.log_start_offset,
-    released_offset = n.released_offset, released_epoch = n.released_epoch, end_offset = n.end_offset,
-    producers = {{}}, producers_stored_at = {{}}
-  FROM unnest({_BINARY_KEYS}, CAST(%(leader_epoch)b AS int[]), CAST(%(log_start_offset)b AS bigint[]), CAST(%(released_offset)b AS bigint[]),
-    CAST(%(released_epoch)b AS int[]), CAST(%(end_offset)b AS bigint[]), CAST(%(producers)b AS bytea[])
-  ) n (topic_id, partition, leader_epoch, log_start_offset, released_offset, released_epoch, end_offset, producers)
+  UPDATE coordinated_log l
+  SET leader_epoch = n.leader_epoch,
+    log_start_offset = n.log_start_offset,
+    released_offset = n.released_offset,
+    released_epoch = n.released_epoch,
+    end_offset = n.end_offset,
+    producers = {{}},
+    producers_stored_at = {{}}
+  FROM unnest(
+      {_BINARY_KEYS}, CAST(%(leader_epoch)b AS int[]), CAST(%(log_start_offset)b AS bigint[]),
+      CAST(%(released_offset)b AS bigint[]), CAST(%(released_epoch)b AS int[]),
+      CAST(%(end_offset)b AS bigint[]), CAST(%(producers)b AS bytea[]))
+    n (topic_id, partition, leader_epoch, log_start_offset, released_offset, released_epoch,
+       end_offset, producers)
   WHERE (l.topic_id, l.partition) = (n.topic_id, n.partition) AND shard = %(shard)s
   RETURNING l.topic_id, l.partition, l.released_offset)
-DELETE FROM coordinated_chunk c USING saved
-WHERE (c.topic_id, c.partition) = (saved.topic_id, saved.partition) AND c.end_offset <= released_offset
+DELETE FROM coordinated_chunk c
+USING saved
+WHERE (c.topic_id, c.partition) = (saved.topic_id, saved.partition)
+  AND c.end_offset <= released_offset
   AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = c.topic_id AND {KEEPS_WAL_FILES})
 RETURNING NULL
 """

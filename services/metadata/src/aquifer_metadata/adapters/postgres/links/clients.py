@@ -43,23 +43,32 @@ JOIN topic t USING (topic_id) JOIN topic_partition p ON (p.topic_id, p.partition
 _ARRAYS: Final = [bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _FIELDS]
 _DIFFERENT: Final = (
     text(f"""
-SELECT n.group_id, n.topic_id, bool_or(coalesce(o."offset" < n."offset" OR o.commit_timestamp_ms = {_COPIED}, true)) AS must_follow,
-  bool_or(o."offset" > n."offset" AND o.commit_timestamp_ms <> {_COPIED}) AS is_ahead
-FROM {_GIVEN} LEFT JOIN group_offset o ON (o.group_id, o.topic, o.partition) = (n.group_id, t.name, n.partition)
-WHERE coalesce(o."offset", -1) <> n."offset"
-  OR o.commit_timestamp_ms = {_COPIED} AND (o.leader_epoch, o.metadata) <> (n.leader_epoch, n.metadata) GROUP BY 1, 2
-""")
+        SELECT n.group_id, n.topic_id,
+          bool_or(coalesce(o."offset" < n."offset" OR o.commit_timestamp_ms = {_COPIED}, true))
+            AS must_follow,
+          bool_or(o."offset" > n."offset" AND o.commit_timestamp_ms <> {_COPIED}) AS is_ahead
+        FROM {_GIVEN}
+        LEFT JOIN group_offset o
+          ON (o.group_id, o.topic, o.partition) = (n.group_id, t.name, n.partition)
+        WHERE coalesce(o."offset", -1) <> n."offset"
+          OR o.commit_timestamp_ms = {_COPIED}
+            AND (o.leader_epoch, o.metadata) <> (n.leader_epoch, n.metadata)
+        GROUP BY 1, 2
+    """)
     .bindparams(*_ARRAYS)
     .columns(group_id=ClientText)
 )
 # The offsets' retention starts when a group coordinator sees them.
 _FOLLOW: Final = text(f"""
-INSERT INTO group_offset AS o (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id)
+INSERT INTO group_offset AS o (
+  group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id)
 SELECT n.group_id, t.name, n.partition, n."offset", n.leader_epoch, n.metadata, {_COPIED}, n.topic_id
-FROM {_GIVEN} ORDER BY 1, 2, 3
-ON CONFLICT (group_id, topic, partition) DO UPDATE
-SET ("offset", leader_epoch, metadata, commit_timestamp_ms, topic_id, retention_ms, retained_from_ms)
-  = (excluded."offset", excluded.leader_epoch, excluded.metadata, excluded.commit_timestamp_ms, excluded.topic_id, NULL, NULL)
+FROM {_GIVEN}
+ORDER BY 1, 2, 3
+ON CONFLICT (group_id, topic, partition) DO UPDATE SET
+  ("offset", leader_epoch, metadata, commit_timestamp_ms, topic_id, retention_ms, retained_from_ms)
+  = (excluded."offset", excluded.leader_epoch, excluded.metadata, excluded.commit_timestamp_ms,
+     excluded.topic_id, NULL, NULL)
 WHERE o."offset" < excluded."offset" OR o.commit_timestamp_ms = {_COPIED}
 """).bindparams(*_ARRAYS)
 _REMOVE: Final = text(f"""
@@ -93,10 +102,19 @@ WHERE n."offset" >= 0 AND s.start_offset > n."offset"
     .columns(group_id=ClientText)
 )
 _UNWRITABLE: Final = text(f"""
-SELECT name FROM topic t WHERE configs ? '{LINKED}' AND split_part(configs ->> '{LINKED}', ',', 1) = :link AND EXISTS (
-  SELECT FROM acl WHERE (resource_type, principal, host, permission_type) = ({ResourceType.TOPIC:d}, 'User:*', '*', {Permission.DENY:d})
-    AND operation IN ({Operation.WRITE:d}, {Operation.ALL:d}) AND CASE pattern_type
-      WHEN {PatternType.PREFIXED:d} THEN starts_with(t.name, resource_name) ELSE resource_name IN (t.name, '*') END)
+SELECT name
+FROM topic t
+WHERE configs ? '{LINKED}'
+  AND split_part(configs ->> '{LINKED}', ',', 1) = :link
+  AND EXISTS (
+    SELECT FROM acl
+    WHERE (resource_type, principal, host, permission_type)
+        = ({ResourceType.TOPIC:d}, 'User:*', '*', {Permission.DENY:d})
+      AND operation IN ({Operation.WRITE:d}, {Operation.ALL:d})
+      AND CASE pattern_type
+        WHEN {PatternType.PREFIXED:d} THEN starts_with(t.name, resource_name)
+        ELSE resource_name IN (t.name, '*')
+      END)
 """)
 _PAGE: Final = 1_000
 _ADOPT: Final = text(f"""

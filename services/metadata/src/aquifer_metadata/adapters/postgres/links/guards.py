@@ -34,8 +34,12 @@ _FRESH_REPORT: Final = text(
     f"SELECT report FROM link_run WHERE name = :name AND abs({DATABASE_NOW_MS} - reported_ms) < {_FRESH_MS}"
 )
 _WITH_RECORDS: Final = text(f"""
-SELECT min(name) FROM topic t WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) AND EXISTS (
-  SELECT FROM remote_log_segment s WHERE s.topic_id = t.topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
+SELECT min(name)
+FROM topic t
+WHERE topic_id = ANY(CAST(:topic_ids AS uuid[]))
+  AND EXISTS (
+    SELECT FROM remote_log_segment s
+    WHERE s.topic_id = t.topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
 """)
 _GAPS: Final = text("""
 SELECT topic_id, partition, greatest(start_offset, earliest_log_offset), end_offset

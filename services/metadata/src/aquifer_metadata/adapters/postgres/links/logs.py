@@ -66,25 +66,40 @@ RETURNING l.partition, l.log_start_offset, l.end_offset
 # Without this, a group would skip the new records that take the offsets of those left behind.
 _REWIND_GROUPS: Final = text("""
 WITH shares AS (
-  UPDATE share_state s SET start_offset = l.end_offset, ranges = '[]', token = 0 FROM coordinated_log l
-  WHERE l.topic_id = :topic_id AND (s.topic_id, s.partition) = (l.topic_id, l.partition) AND s.start_offset > l.end_offset)
-UPDATE group_offset g SET "offset" = l.end_offset, leader_epoch = -1 FROM coordinated_log l
-WHERE l.topic_id = :topic_id AND (g.topic, g.partition) = (:topic, l.partition) AND g."offset" > l.end_offset
+  UPDATE share_state s
+  SET start_offset = l.end_offset, ranges = '[]', token = 0
+  FROM coordinated_log l
+  WHERE l.topic_id = :topic_id
+    AND (s.topic_id, s.partition) = (l.topic_id, l.partition)
+    AND s.start_offset > l.end_offset)
+UPDATE group_offset g
+SET "offset" = l.end_offset, leader_epoch = -1
+FROM coordinated_log l
+WHERE l.topic_id = :topic_id
+  AND (g.topic, g.partition) = (:topic, l.partition)
+  AND g."offset" > l.end_offset
 """)
 # Retention deletes the segments before the first one that is within both limits.
 _EXPIRING: Final = text(f"""
-SELECT topic_id, sum(greatest(0, kept - greatest(first, earliest_log_offset)))::bigint AS offsets FROM (
+SELECT topic_id, sum(greatest(0, kept - greatest(first, earliest_log_offset)))::bigint AS offsets
+FROM (
   SELECT topic_id, partition, min(start_offset) AS first,
     coalesce(min(start_offset) FILTER (WHERE is_young AND is_small), max(end_offset) + 1) AS kept
   FROM (
     SELECT topic_id, partition, start_offset, end_offset,
-      retention_ms < 0 OR max_timestamp_ms < 0 OR max_timestamp_ms >= {DATABASE_NOW_MS} - retention_ms AS is_young,
-      retention_bytes < 0 OR retention_bytes > sum(segment_size_bytes) OVER later - segment_size_bytes AS is_small
-    FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:ms AS bigint[]), CAST(:bytes AS bigint[])) t (topic_id, retention_ms, retention_bytes)
-    JOIN remote_log_segment USING (topic_id) WHERE state = {_FINISHED:d}
+      retention_ms < 0
+        OR max_timestamp_ms < 0
+        OR max_timestamp_ms >= {DATABASE_NOW_MS} - retention_ms AS is_young,
+      retention_bytes < 0
+        OR retention_bytes > sum(segment_size_bytes) OVER later - segment_size_bytes AS is_small
+    FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:ms AS bigint[]), CAST(:bytes AS bigint[]))
+      t (topic_id, retention_ms, retention_bytes)
+    JOIN remote_log_segment USING (topic_id)
+    WHERE state = {_FINISHED:d}
     WINDOW later AS (PARTITION BY topic_id, partition ORDER BY start_offset DESC)) s
   GROUP BY 1, 2) p
-JOIN remote_log_partition USING (topic_id, partition) GROUP BY 1
+JOIN remote_log_partition USING (topic_id, partition)
+GROUP BY 1
 """)
 
 

@@ -21,8 +21,11 @@ _MAX_CURSOR_AGE: Final = 1 << 30
 
 _CURSOR: Final = text("SELECT txid_snapshot_xmin(txid_current_snapshot())")
 _MARKS: Final = text(f"""
-SELECT DISTINCT subject, topic FROM change_mark
-WHERE subject IN ('{Subject.TOPIC}', '{HORIZON}') AND xid >= :cursor AND xid < txid_snapshot_xmax(txid_current_snapshot())
+SELECT DISTINCT subject, topic
+FROM change_mark
+WHERE subject IN ('{Subject.TOPIC}', '{HORIZON}')
+  AND xid >= :cursor
+  AND xid < txid_snapshot_xmax(txid_current_snapshot())
 """)
 _IS_NEW: Final = "age(xmin) <= (SELECT age(CAST(CAST(:since AS text) AS xid)))"
 # Every change of a segment raises the version in `remote_log_partition`.

@@ -40,13 +40,23 @@ _NEWEST_EPOCH: Final = (
     "(SELECT coalesce(max(leader_epoch), 0) FROM remote_log_epoch e WHERE e.topic_id = t.topic_id)"
 )
 # Stateless brokers leave no row when they stop. Null means that no broker has said.
-_NODES_PROTECT: Final = f"""(
-  SELECT EXISTS (SELECT FROM acl WHERE resource_type = {ResourceType.TOPIC:d})
-    OR coalesce((SELECT bool_or('{ENFORCED_ACLS_FEATURE}' = ANY (features)) FROM broker), removed_broker_enforced_acls) FROM cluster)"""
+_NODES_PROTECT: Final = f"""
+(SELECT EXISTS (SELECT FROM acl WHERE resource_type = {ResourceType.TOPIC:d})
+   OR coalesce(
+     (SELECT bool_or('{ENFORCED_ACLS_FEATURE}' = ANY (features)) FROM broker),
+     removed_broker_enforced_acls)
+ FROM cluster)
+"""
 _NODE_TOPICS: Final = text(f"""
-SELECT topic_id, name, (SELECT max(partition) + 1 FROM topic_partition p WHERE p.topic_id = t.topic_id), {_NEWEST_EPOCH},
-  {_NODES_PROTECT} OR coalesce(configs ->> '{PROTECTED}' <> 'false', CASE WHEN NOT configs ? '{LINKED}' THEN false END)
-FROM topic t WHERE lower(trim(configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true' ORDER BY name
+SELECT topic_id, name,
+  (SELECT max(partition) + 1 FROM topic_partition p WHERE p.topic_id = t.topic_id),
+  {_NEWEST_EPOCH},
+  {_NODES_PROTECT}
+    OR coalesce(
+      configs ->> '{PROTECTED}' <> 'false', CASE WHEN NOT configs ? '{LINKED}' THEN false END)
+FROM topic t
+WHERE lower(trim(configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true'
+ORDER BY name
 """)
 # The last report of a stopped broker counts, unless a later report has another topic of that name.
 # A topic that was restored from the trash counts once it has all its segments, and yields its name
@@ -55,56 +65,113 @@ KAFKA_TOPICS: Final = text(f"""
 SELECT DISTINCT ON (name) topic_id, name, partitions, {_NEWEST_EPOCH},
   (SELECT bool_or(has_authorizer) FROM kafka_broker WHERE cluster_id = :cluster_id)
 FROM (
-  SELECT unnest(topic_ids) AS topic_id, max(reported_at) AS reported_at FROM kafka_broker WHERE cluster_id = :cluster_id GROUP BY 1
-  UNION ALL
-  SELECT topic_id, '-infinity' FROM kafka_topic k WHERE cluster_id = :cluster_id AND restored_from IS NOT NULL
-    AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = k.topic_id)
-    AND NOT EXISTS (SELECT FROM trash_request WHERE unserved_id = k.topic_id)) t,
-LATERAL (
-  SELECT min(topic) AS name, max(partition) + 1 AS partitions FROM (
-    (SELECT topic, partition FROM kafka_partition p WHERE p.topic_id = t.topic_id ORDER BY partition DESC LIMIT 1) UNION ALL
-    (SELECT topic, partition FROM remote_log_partition p WHERE p.topic_id = t.topic_id ORDER BY partition DESC LIMIT 1)) last) named
-WHERE name IS NOT NULL ORDER BY name, reported_at DESC, topic_id
+    SELECT unnest(topic_ids) AS topic_id, max(reported_at) AS reported_at
+    FROM kafka_broker
+    WHERE cluster_id = :cluster_id
+    GROUP BY 1
+    UNION ALL
+    SELECT topic_id, '-infinity'
+    FROM kafka_topic k
+    WHERE cluster_id = :cluster_id
+      AND restored_from IS NOT NULL
+      AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = k.topic_id)
+      AND NOT EXISTS (SELECT FROM trash_request WHERE unserved_id = k.topic_id)) t,
+  LATERAL (
+    SELECT min(topic) AS name, max(partition) + 1 AS partitions
+    FROM (
+      (SELECT topic, partition
+       FROM kafka_partition p
+       WHERE p.topic_id = t.topic_id
+       ORDER BY partition DESC LIMIT 1)
+      UNION ALL
+      (SELECT topic, partition
+       FROM remote_log_partition p
+       WHERE p.topic_id = t.topic_id
+       ORDER BY partition DESC LIMIT 1)) last) named
+WHERE name IS NOT NULL
+ORDER BY name, reported_at DESC, topic_id
 """)
 _OWN: Final = "(x.topic_id, x.partition) = (w.topic_id, w.partition)"
 _OF_EPOCH: Final = f"{_OWN} AND x.leader_epoch = h.leader_epoch AND x.referenced"
 # A hole between the segments of a restored topic may be filled later, unless its restore has ended and has accepted it.
 _NOT_RESTORED: Final = f"""
-SELECT json_agg(json_build_array(w.partition, reached, start_offset, EXISTS (
-  SELECT FROM offset_gap x WHERE {_OWN} AND accepted AND x.start_offset <= reached AND s.start_offset <= x.end_offset)))
+SELECT json_agg(json_build_array(
+  w.partition, reached, start_offset,
+  EXISTS (
+    SELECT FROM offset_gap x
+    WHERE {_OWN} AND accepted AND x.start_offset <= reached AND s.start_offset <= x.end_offset)))
 FROM (
-  SELECT start_offset, 1 + max(end_offset) OVER (ORDER BY start_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS reached
-  FROM remote_log_segment x WHERE {_OWN}) s WHERE reached < s.start_offset"""
+  SELECT start_offset,
+    1 + max(end_offset)
+      OVER (ORDER BY start_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS reached
+  FROM remote_log_segment x
+  WHERE {_OWN}) s
+WHERE reached < s.start_offset
+"""
 # The first segment shows an expiry sooner than Kafka's report does. A gap before it is a loss,
 # which leaves the log start alone.
 _RANGES: Final = text(f"""
-SELECT greatest(0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset, least(
-    (SELECT min(start_offset) FROM remote_log_segment x WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}),
-    (SELECT min(start_offset) FROM offset_gap x WHERE {_OWN}))) AS start_offset,
-  k.latest_epochs, p.resumed_at, coalesce(p.leader_epoch, k.leader_epoch) AS leader_epoch,
+SELECT
+  greatest(
+    0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset,
+    least(
+      (SELECT min(start_offset)
+       FROM remote_log_segment x
+       WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}),
+      (SELECT min(start_offset) FROM offset_gap x WHERE {_OWN}))) AS start_offset,
+  k.latest_epochs, p.resumed_at,
+  coalesce(p.leader_epoch, k.leader_epoch) AS leader_epoch,
   t.restored_from IS NOT NULL AS is_restored,
-  (SELECT json_agg(json_build_array(h.leader_epoch, h.highest_offset,
-      (SELECT min(start_offset) FROM remote_log_segment_epoch x WHERE {_OF_EPOCH}),
-      (SELECT max_timestamp_ms FROM remote_log_segment WHERE segment_id = (
-        SELECT segment_id FROM remote_log_segment_epoch x WHERE {_OF_EPOCH} ORDER BY start_offset DESC LIMIT 1))) ORDER BY h.leader_epoch DESC)
-   FROM (SELECT * FROM remote_log_epoch x WHERE {_OWN} ORDER BY leader_epoch DESC LIMIT 16) h) AS tiered,
-  CASE WHEN t.restored_from IS NOT NULL THEN ({_NOT_RESTORED})
-    ELSE (SELECT json_agg(json_build_array(partition, start_offset, end_offset, accepted)) FROM offset_gap x WHERE {_OWN}) END AS gaps
-FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) WITH ORDINALITY w (topic_id, partition, position)
-LEFT JOIN remote_log_partition r USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
-LEFT JOIN kafka_partition k USING (topic_id, partition) LEFT JOIN topic_partition p USING (topic_id, partition)
-LEFT JOIN kafka_topic t USING (topic_id) ORDER BY position
+  (SELECT json_agg(
+     json_build_array(
+       h.leader_epoch, h.highest_offset,
+       (SELECT min(start_offset) FROM remote_log_segment_epoch x WHERE {_OF_EPOCH}),
+       (SELECT max_timestamp_ms
+        FROM remote_log_segment
+        WHERE segment_id = (
+          SELECT segment_id
+          FROM remote_log_segment_epoch x
+          WHERE {_OF_EPOCH}
+          ORDER BY start_offset DESC LIMIT 1)))
+     ORDER BY h.leader_epoch DESC)
+   FROM (SELECT * FROM remote_log_epoch x WHERE {_OWN} ORDER BY leader_epoch DESC LIMIT 16) h
+  ) AS tiered,
+  CASE
+    WHEN t.restored_from IS NOT NULL THEN ({_NOT_RESTORED})
+    ELSE (
+      SELECT json_agg(json_build_array(partition, start_offset, end_offset, accepted))
+      FROM offset_gap x
+      WHERE {_OWN})
+  END AS gaps
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]))
+  WITH ORDINALITY w (topic_id, partition, position)
+LEFT JOIN remote_log_partition r USING (topic_id, partition)
+LEFT JOIN coordinated_log l USING (topic_id, partition)
+LEFT JOIN kafka_partition k USING (topic_id, partition)
+LEFT JOIN topic_partition p USING (topic_id, partition)
+LEFT JOIN kafka_topic t USING (topic_id)
+ORDER BY position
 """)
 # A replaced leader may not know that it is, so its report counts as no newer than that of any possible successor.
 # A broker that has been silent for 20 s is taken for dead, because it would otherwise hold back every reset.
 _RECENT_REPORTS: Final = text("""
-SELECT report, owned.topic_ids, ceil(1000 * extract(epoch FROM now() - least(measured_at, (
-  SELECT min(peer.measured_at) FROM kafka_broker peer
-  WHERE peer.cluster_id = b.cluster_id AND peer.reported_at > now() - interval '20 s' AND peer.topic_ids && owned.topic_ids))))::bigint AS age_ms
-FROM kafka_broker b, (
-  SELECT cluster_id, array_agg(topic_id) AS topic_ids FROM kafka_topic WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) GROUP BY 1) owned
-WHERE b.cluster_id = owned.cluster_id AND reported_at > now() - CAST(:within_ms AS bigint) * interval '1 ms'
-  AND measured_at <= now() AND b.topic_ids && owned.topic_ids
+SELECT report, owned.topic_ids,
+  ceil(1000 * extract(epoch FROM now() - least(
+    measured_at,
+    (SELECT min(peer.measured_at)
+     FROM kafka_broker peer
+     WHERE peer.cluster_id = b.cluster_id
+       AND peer.reported_at > now() - interval '20 s'
+       AND peer.topic_ids && owned.topic_ids))))::bigint AS age_ms
+FROM kafka_broker b,
+  (SELECT cluster_id, array_agg(topic_id) AS topic_ids
+   FROM kafka_topic
+   WHERE topic_id = ANY(CAST(:topic_ids AS uuid[]))
+   GROUP BY 1) owned
+WHERE b.cluster_id = owned.cluster_id
+  AND reported_at > now() - CAST(:within_ms AS bigint) * interval '1 ms'
+  AND measured_at <= now()
+  AND b.topic_ids && owned.topic_ids
 """)
 
 

@@ -45,9 +45,12 @@ _STATE: Final = text("""
 SELECT source_cluster_id, report, greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint FROM read_replica
 """)
 _RAISE_EPOCHS: Final = text("""
-UPDATE topic_partition p SET leader_epoch = f.leader_epoch, partition_epoch = partition_epoch + 1
-FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS int[])) f (topic_id, partition, leader_epoch)
-WHERE (p.topic_id, p.partition) = (f.topic_id, f.partition) AND p.leader_epoch < f.leader_epoch RETURNING p.topic_id
+UPDATE topic_partition p
+SET leader_epoch = f.leader_epoch, partition_epoch = partition_epoch + 1
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS int[]))
+  f (topic_id, partition, leader_epoch)
+WHERE (p.topic_id, p.partition) = (f.topic_id, f.partition) AND p.leader_epoch < f.leader_epoch
+RETURNING p.topic_id
 """)
 _EPOCH_LEAD: Final = 1 << 20
 """Keeps a partition's epoch above those of later elections at the source, which a consumer may

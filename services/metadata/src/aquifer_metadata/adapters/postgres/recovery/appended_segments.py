@@ -42,52 +42,79 @@ ON CONFLICT (topic_id, partition) DO UPDATE SET version = p.version + 1
 # OFFSET 0 keeps each subquery a probe of an index. A recovery lowers the highest offsets to a gap,
 # so the last segment counts too.
 _APPENDABLE: Final = text(f"""
-SELECT number, version FROM {_RUNS},
-  LATERAL (SELECT version FROM remote_log_partition WHERE {_OWN} AND delete_state IS NULL OFFSET 0) p
-WHERE NOT EXISTS (SELECT FROM remote_log_epoch WHERE {_OWN} AND highest_offset >= q.start_offset OFFSET 0)
-  AND coalesce((SELECT end_offset FROM remote_log_segment WHERE {_OWN} ORDER BY start_offset DESC LIMIT 1), -1) < q.start_offset
-  AND NOT EXISTS (SELECT FROM unnest(segment_ids) id WHERE
-    EXISTS (SELECT FROM remote_log_segment WHERE segment_id = id OFFSET 0)
-    OR EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = id OFFSET 0) OFFSET 0)
+SELECT number, version
+FROM {_RUNS},
+  LATERAL (
+    SELECT version FROM remote_log_partition WHERE {_OWN} AND delete_state IS NULL OFFSET 0) p
+WHERE NOT EXISTS (
+    SELECT FROM remote_log_epoch WHERE {_OWN} AND highest_offset >= q.start_offset OFFSET 0)
+  AND coalesce(
+    (SELECT end_offset FROM remote_log_segment WHERE {_OWN} ORDER BY start_offset DESC LIMIT 1),
+    -1) < q.start_offset
+  AND NOT EXISTS (
+    SELECT FROM unnest(segment_ids) id
+    WHERE EXISTS (SELECT FROM remote_log_segment WHERE segment_id = id OFFSET 0)
+      OR EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = id OFFSET 0)
+    OFFSET 0)
 """)
 # The rows are those that adding and finishing each segment would leave. `version` is that of its second step.
 _APPEND: Final = text(f"""
 WITH given AS MATERIALIZED (
-  SELECT * FROM json_to_recordset(CAST(:segments AS json)) AS q (topic_id uuid, partition int, version bigint, segment_id uuid,
-    broker_id int, event_timestamp_ms bigint, custom_metadata bytea, start_offset bigint, end_offset bigint, max_timestamp_ms bigint,
-    segment_size_bytes bigint, txn_index_empty boolean, rewrite text, epochs int[], epoch_starts bigint[], epoch_ends bigint[])),
+  SELECT *
+  FROM json_to_recordset(CAST(:segments AS json)) AS q (
+    topic_id uuid, partition int, version bigint, segment_id uuid, broker_id int,
+    event_timestamp_ms bigint, custom_metadata bytea, start_offset bigint, end_offset bigint,
+    max_timestamp_ms bigint, segment_size_bytes bigint, txn_index_empty boolean, rewrite text,
+    epochs int[], epoch_starts bigint[], epoch_ends bigint[])),
 added AS (
-  INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, end_offset, broker_id, max_timestamp_ms,
-    event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets, custom_metadata, txn_index_empty, version,
-    created_at_ms, updated_at_ms, rewrite)
+  INSERT INTO remote_log_segment (
+    segment_id, topic_id, partition, start_offset, end_offset, broker_id, max_timestamp_ms,
+    event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,
+    custom_metadata, txn_index_empty, version, created_at_ms, updated_at_ms, rewrite)
   SELECT segment_id, topic_id, partition, start_offset, end_offset, broker_id, max_timestamp_ms,
-    event_timestamp_ms, segment_size_bytes, {_FINISHED}, epochs, epoch_starts, custom_metadata, txn_index_empty, version,
-    :now_ms, :now_ms, CAST(rewrite AS jsonb) FROM given),
+    event_timestamp_ms, segment_size_bytes, {_FINISHED}, epochs, epoch_starts, custom_metadata,
+    txn_index_empty, version, :now_ms, :now_ms, CAST(rewrite AS jsonb)
+  FROM given),
 ranges AS (
-  INSERT INTO remote_log_segment_epoch (topic_id, partition, leader_epoch, start_offset, segment_id, end_offset, txn_index_empty,
+  INSERT INTO remote_log_segment_epoch (
+    topic_id, partition, leader_epoch, start_offset, segment_id, end_offset, txn_index_empty,
     referenced, finished_version)
-  SELECT topic_id, partition, r.leader_epoch, r.start_offset, segment_id, r.end_offset, txn_index_empty, true, version
+  SELECT topic_id, partition, r.leader_epoch, r.start_offset, segment_id, r.end_offset,
+    txn_index_empty, true, version
   FROM given, unnest(epochs, epoch_starts, epoch_ends) AS r (leader_epoch, start_offset, end_offset)
   RETURNING topic_id, partition, leader_epoch, end_offset),
 raised AS (
   INSERT INTO remote_log_epoch AS h (topic_id, partition, leader_epoch, highest_offset)
-  SELECT topic_id, partition, leader_epoch, max(end_offset) FROM ranges GROUP BY 1, 2, 3
-  ON CONFLICT (topic_id, partition, leader_epoch) DO UPDATE SET highest_offset = greatest(h.highest_offset, excluded.highest_offset)),
+  SELECT topic_id, partition, leader_epoch, max(end_offset)
+  FROM ranges
+  GROUP BY 1, 2, 3
+  ON CONFLICT (topic_id, partition, leader_epoch)
+    DO UPDATE SET highest_offset = greatest(h.highest_offset, excluded.highest_offset)),
 logged AS (
-  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, broker_id,
+  INSERT INTO remote_log_segment_event (
+    topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, broker_id,
     event_timestamp_ms, custom_metadata, reason, trace_id)
-  SELECT topic_id, partition, version - earlier, :now_ms, segment_id, from_state, to_state, broker_id,
-    event_timestamp_ms, CASE earlier WHEN 0 THEN custom_metadata END, reason, :trace_id
-  FROM given, (VALUES (1, NULL, {_STARTED}, 'copy started'), (0, {_STARTED}, {_FINISHED}, CAST(:reason AS text)))
-    AS step (earlier, from_state, to_state, reason)
+  SELECT topic_id, partition, version - earlier, :now_ms, segment_id, from_state, to_state,
+    broker_id, event_timestamp_ms, CASE earlier WHEN 0 THEN custom_metadata END, reason, :trace_id
+  FROM given,
+    (VALUES (1, NULL, {_STARTED}, 'copy started'),
+            (0, {_STARTED}, {_FINISHED}, CAST(:reason AS text)))
+      AS step (earlier, from_state, to_state, reason)
   ORDER BY 1, 2, 3)
-INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version, generation)
-SELECT topic_id, partition, '', -1, max(version), coalesce(max((CAST(rewrite AS jsonb) ->> 'generation')::bigint), 0)
-FROM given GROUP BY 1, 2
-ON CONFLICT (topic_id, partition) DO UPDATE SET version = excluded.version, generation = greatest(p.generation, excluded.generation)
+INSERT INTO remote_log_partition AS p (
+  topic_id, partition, topic, highest_leader_epoch, version, generation)
+SELECT topic_id, partition, '', -1, max(version),
+  coalesce(max((CAST(rewrite AS jsonb) ->> 'generation')::bigint), 0)
+FROM given
+GROUP BY 1, 2
+ON CONFLICT (topic_id, partition) DO UPDATE SET
+  version = excluded.version,
+  generation = greatest(p.generation, excluded.generation)
 """)
 _RECORDED: Final = text(f"""
-SELECT number - 1 FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) WITH ORDINALITY q (topic_id, partition, number)
+SELECT number - 1
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]))
+  WITH ORDINALITY q (topic_id, partition, number)
 WHERE EXISTS (SELECT FROM remote_log_segment WHERE {_OWN} OFFSET 0)
 """)
 

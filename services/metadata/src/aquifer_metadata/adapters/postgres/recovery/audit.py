@@ -37,23 +37,36 @@ _AFTER: Final = "(topic_id, partition) > (:topic_id, :partition)"
 _OWN: Final = "(x.topic_id, x.partition) = (k.topic_id, k.partition)"
 # The referenced ranges are those by which readers find segments.
 _STORED: Final = f"""
-SELECT topic_id, k.topic, partition, greatest(p.earliest_log_offset, l.log_start_offset) AS log_start_offset,
+SELECT topic_id, k.topic, partition,
+  greatest(p.earliest_log_offset, l.log_start_offset) AS log_start_offset,
   ARRAY(
-    SELECT unnest(ARRAY[leader_epoch, lower(run), upper(run)]) FROM (
-      SELECT leader_epoch, unnest(range_agg(int8range(start_offset, end_offset + 1))) AS run FROM remote_log_segment_epoch x
-      WHERE {_OWN} AND referenced AND start_offset <= end_offset GROUP BY leader_epoch) runs) AS segment_runs,
+    SELECT unnest(ARRAY[leader_epoch, lower(run), upper(run)])
+    FROM (
+      SELECT leader_epoch, unnest(range_agg(int8range(start_offset, end_offset + 1))) AS run
+      FROM remote_log_segment_epoch x
+      WHERE {_OWN} AND referenced AND start_offset <= end_offset
+      GROUP BY leader_epoch) runs) AS segment_runs,
   l.released_offset, l.end_offset,
   ARRAY(
-    SELECT unnest(ARRAY[lower(run), upper(run)]) FROM (
-      SELECT unnest(range_agg(int8range(start_offset, end_offset))) AS run FROM coordinated_chunk x WHERE {_OWN}) runs) AS journal_runs
+    SELECT unnest(ARRAY[lower(run), upper(run)])
+    FROM (
+      SELECT unnest(range_agg(int8range(start_offset, end_offset))) AS run
+      FROM coordinated_chunk x
+      WHERE {_OWN}) runs) AS journal_runs
 FROM (
-  (SELECT topic_id, partition, topic FROM remote_log_partition
-   WHERE {_AFTER} AND {{named}} AND :topic IN (topic, '') AND delete_state IS NULL ORDER BY 1, 2 LIMIT {_PAGE})
+  (SELECT topic_id, partition, topic
+   FROM remote_log_partition
+   WHERE {_AFTER} AND {{named}} AND :topic IN (topic, '') AND delete_state IS NULL
+   ORDER BY 1, 2 LIMIT {_PAGE})
   UNION
-  (SELECT topic_id, partition, name FROM coordinated_log JOIN topic USING (topic_id)
-   WHERE {_AFTER} AND {{named}} AND :topic IN (name, '') ORDER BY 1, 2 LIMIT {_PAGE})
+  (SELECT topic_id, partition, name
+   FROM coordinated_log
+   JOIN topic USING (topic_id)
+   WHERE {_AFTER} AND {{named}} AND :topic IN (name, '')
+   ORDER BY 1, 2 LIMIT {_PAGE})
   ORDER BY 1, 2 LIMIT {_PAGE}) k
-LEFT JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
+LEFT JOIN remote_log_partition p USING (topic_id, partition)
+LEFT JOIN coordinated_log l USING (topic_id, partition)
 ORDER BY topic_id, partition
 """
 _ALL_STORED: Final = text(_STORED.format(named="true"))
@@ -71,7 +84,9 @@ OR accepted AND end_offset <= (
 """)
 # Links and read replicas look for written rows (`read_replica.changes`), and a gap that is taken back leaves none.
 _TOUCH: Final = text("""
-UPDATE topic_partition SET leader_epoch = leader_epoch WHERE topic_id = :topic_id AND partition = ANY(CAST(:partitions AS int[]))
+UPDATE topic_partition
+SET leader_epoch = leader_epoch
+WHERE topic_id = :topic_id AND partition = ANY(CAST(:partitions AS int[]))
 """)
 _IS_RESTORED_FOR_KAFKA: Final = text(
     "SELECT EXISTS (SELECT FROM kafka_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)"
@@ -80,20 +95,34 @@ _EARLY_DELETIONS: Final = text(f"""
 WITH clock AS (SELECT (extract(epoch FROM now()) * 1000)::bigint AS now_ms)
 SELECT topic_id, partition, min(s.start_offset), max(s.end_offset) + 1
 FROM remote_log_segment_event e
-JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:retention_ms AS bigint[])) t(topic_id, retention_ms) USING (topic_id),
-  clock, jsonb_to_record(e.gone_segment) s(start_offset bigint, end_offset bigint, max_timestamp_ms numeric)
+JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:retention_ms AS bigint[])) t(topic_id, retention_ms)
+    USING (topic_id),
+  clock,
+  jsonb_to_record(e.gone_segment)
+    s(start_offset bigint, end_offset bigint, max_timestamp_ms numeric)
 WHERE e.sequence > (SELECT max(sequence) - 100000 FROM remote_log_segment_event)
-  AND e.gone_segment IS NOT NULL AND e.timestamp_ms > now_ms - 86400000
-  AND (retention_ms < 0 OR e.timestamp_ms - max_timestamp_ms < retention_ms / 2 AND now_ms - max_timestamp_ms < retention_ms)
-  AND EXISTS (SELECT FROM remote_log_segment_event f
-              WHERE f.segment_id = e.segment_id AND f.to_state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
-GROUP BY 1, 2 ORDER BY 1, 2 LIMIT 1000
+  AND e.gone_segment IS NOT NULL
+  AND e.timestamp_ms > now_ms - 86400000
+  AND (
+    retention_ms < 0
+    OR e.timestamp_ms - max_timestamp_ms < retention_ms / 2
+      AND now_ms - max_timestamp_ms < retention_ms)
+  AND EXISTS (
+    SELECT FROM remote_log_segment_event f
+    WHERE f.segment_id = e.segment_id
+      AND f.to_state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
+GROUP BY 1, 2
+ORDER BY 1, 2 LIMIT 1000
 """)
 # The first condition is that of the index.
 _FUTURE_SEGMENTS: Final = text(f"""
-SELECT topic_id, partition, min(start_offset), max(end_offset) + 1, max(max_timestamp_ms) FROM remote_log_segment
-WHERE max_timestamp_ms > created_at_ms + 3600000 AND max_timestamp_ms > (extract(epoch FROM now()) * 1000)::bigint + 3600000
-  AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d} GROUP BY 1, 2 ORDER BY 2, 1 LIMIT 20000
+SELECT topic_id, partition, min(start_offset), max(end_offset) + 1, max(max_timestamp_ms)
+FROM remote_log_segment
+WHERE max_timestamp_ms > created_at_ms + 3600000
+  AND max_timestamp_ms > (extract(epoch FROM now()) * 1000)::bigint + 3600000
+  AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
+GROUP BY 1, 2
+ORDER BY 2, 1 LIMIT 20000
 """)
 
 

@@ -29,8 +29,11 @@ _UNSIGNALLED_POLL_S: Final = 0.1
 # Nothing else ends the waiting once an operator has removed the storage services for good.
 _USES_BUCKET: Final = "(SELECT coalesce(bool_or(broker_log_address <> ''), true) FROM broker)"
 _WANT: Final = text(f"""
-UPDATE awaited_manifest SET wanted_sequence = greatest(wanted_sequence, {NEXT_EXPORT}), overdue_since = coalesce(overdue_since, now())
-WHERE ({HAD_BROKERS}) AND {_USES_BUCKET} RETURNING {NEXT_EXPORT}, stored_sequence, CAST(extract(epoch FROM now() - overdue_since) AS float8)
+UPDATE awaited_manifest
+SET wanted_sequence = greatest(wanted_sequence, {NEXT_EXPORT}),
+  overdue_since = coalesce(overdue_since, now())
+WHERE ({HAD_BROKERS}) AND {_USES_BUCKET}
+RETURNING {NEXT_EXPORT}, stored_sequence, CAST(extract(epoch FROM now() - overdue_since) AS float8)
 """)
 _STORED: Final = text("SELECT stored_sequence FROM awaited_manifest")
 _OVERDUE: Final = text(
@@ -40,12 +43,20 @@ _IS_FREE: Final = "wanted_sequence > stored_sequence AND coalesce(claimed_until 
 _LOOK: Final = text(f"SELECT {_IS_FREE} FROM awaited_manifest")
 _REGISTER: Final = text("INSERT INTO awaited_manifest (id) VALUES (1) ON CONFLICT DO NOTHING")
 _CLAIM: Final = text(f"""
-UPDATE awaited_manifest SET claimed_until = now() + interval '{_TURN_S} seconds' WHERE {_IS_FREE} RETURNING (SELECT cluster_id FROM cluster)
+UPDATE awaited_manifest
+SET claimed_until = now() + interval '{_TURN_S} seconds'
+WHERE {_IS_FREE}
+RETURNING (SELECT cluster_id FROM cluster)
 """)
 # A number above the last export's is one of a database that has been replaced.
 _END_TURN: Final = text(f"""
-UPDATE awaited_manifest SET claimed_until = NULL, stored_sequence = greatest(stored_sequence, :sequence), overdue_since = CASE
-  WHEN :sequence <= stored_sequence THEN overdue_since WHEN :sequence < wanted_sequence THEN now() END
+UPDATE awaited_manifest
+SET claimed_until = NULL,
+  stored_sequence = greatest(stored_sequence, :sequence),
+  overdue_since = CASE
+    WHEN :sequence <= stored_sequence THEN overdue_since
+    WHEN :sequence < wanted_sequence THEN now()
+  END
 WHERE :cluster_id = (SELECT cluster_id FROM cluster) AND :sequence <= {_LAST_EXPORT}
 """)
 

@@ -38,15 +38,25 @@ from aquifer_metadata.domain.recovery.reconciliation import (
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 
 _REMOTE_PARTITIONS: Final = text("""
-SELECT p.topic_id, p.topic, p.partition, p.highest_leader_epoch >= 0 AS has_leader, last.event_timestamp_ms AS copied_ms,
-  greatest(p.earliest_log_offset, span.start_offset) AS start_offset, span.end_offset,
-  greatest(p.highest_leader_epoch, (
-    SELECT max(leader_epoch) FROM remote_log_epoch e WHERE e.topic_id = p.topic_id AND e.partition = p.partition)) AS leader_epoch
-FROM remote_log_partition p, LATERAL (
-  SELECT event_timestamp_ms FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition
-  ORDER BY start_offset DESC LIMIT 1) last, LATERAL (
-  SELECT min(start_offset) AS start_offset, max(end_offset) + 1 AS end_offset FROM remote_log_segment s
-  WHERE s.topic_id = p.topic_id AND s.partition = p.partition) span
+SELECT p.topic_id, p.topic, p.partition, p.highest_leader_epoch >= 0 AS has_leader,
+  last.event_timestamp_ms AS copied_ms,
+  greatest(p.earliest_log_offset, span.start_offset) AS start_offset,
+  span.end_offset,
+  greatest(
+    p.highest_leader_epoch,
+    (SELECT max(leader_epoch)
+     FROM remote_log_epoch e
+     WHERE e.topic_id = p.topic_id AND e.partition = p.partition)) AS leader_epoch
+FROM remote_log_partition p,
+  LATERAL (
+    SELECT event_timestamp_ms
+    FROM remote_log_segment s
+    WHERE s.topic_id = p.topic_id AND s.partition = p.partition
+    ORDER BY start_offset DESC LIMIT 1) last,
+  LATERAL (
+    SELECT min(start_offset) AS start_offset, max(end_offset) + 1 AS end_offset
+    FROM remote_log_segment s
+    WHERE s.topic_id = p.topic_id AND s.partition = p.partition) span
 WHERE p.delete_state IS NULL
 """)
 _JOURNAL_LOGS: Final = text("""
@@ -59,14 +69,23 @@ _DELETE_OFFSETS: Final = text("DELETE FROM group_offset WHERE topic = ANY(:names
 # Without this, a group would skip the new records that take the offsets of lost ones.
 _REWIND_OFFSETS: Final = text("""
 WITH log AS (
-  SELECT greatest(0,
-    (SELECT highest_offset + 1 FROM remote_log_epoch WHERE topic_id = :topic_id AND partition = :partition
+  SELECT greatest(
+    0,
+    (SELECT highest_offset + 1
+     FROM remote_log_epoch
+     WHERE topic_id = :topic_id AND partition = :partition
      ORDER BY leader_epoch DESC LIMIT 1),
-    (SELECT earliest_log_offset FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition)) AS end_offset),
+    (SELECT earliest_log_offset
+     FROM remote_log_partition
+     WHERE topic_id = :topic_id AND partition = :partition)) AS end_offset),
 shares AS (
-  UPDATE share_state SET start_offset = least(start_offset, end_offset), ranges = '[]' FROM log
+  UPDATE share_state
+  SET start_offset = least(start_offset, end_offset), ranges = '[]'
+  FROM log
   WHERE topic_id = :topic_id AND partition = :partition)
-UPDATE group_offset SET "offset" = end_offset, leader_epoch = -1 FROM log
+UPDATE group_offset
+SET "offset" = end_offset, leader_epoch = -1
+FROM log
 WHERE topic = :topic AND partition = :partition AND "offset" > end_offset
 """)
 # Segments are uploaded concurrently, so a rebuild can find one whose predecessor never arrived.

@@ -22,17 +22,25 @@ from aquifer_metadata.domain.recovery.ports import TrashedEnd
 _EXPORT: Final = text(f"""
 WITH page AS (
   SELECT topic_id, partition, coalesce(k.topic, p.topic, '') AS topic, start_offset, steps
-  FROM kept_start k LEFT JOIN remote_log_partition p USING (topic_id, partition)
-  WHERE (topic_id, partition) > (:topic_id, :partition) ORDER BY 1, 2 LIMIT 500)
-SELECT cluster_id, {DELETION_SUSPENDED} AS is_rebuilding, last.*, (SELECT CAST(jsonb_agg(page ORDER BY topic_id, partition) AS text) FROM page) AS page
-FROM cluster LEFT JOIN (SELECT topic_id, partition FROM page ORDER BY 1 DESC, 2 DESC LIMIT 1) last ON true
+  FROM kept_start k
+  LEFT JOIN remote_log_partition p USING (topic_id, partition)
+  WHERE (topic_id, partition) > (:topic_id, :partition)
+  ORDER BY 1, 2 LIMIT 500)
+SELECT cluster_id, {DELETION_SUSPENDED} AS is_rebuilding, last.*,
+  (SELECT CAST(jsonb_agg(page ORDER BY topic_id, partition) AS text) FROM page) AS page
+FROM cluster
+LEFT JOIN (SELECT topic_id, partition FROM page ORDER BY 1 DESC, 2 DESC LIMIT 1) last ON true
 """)
 _NAME: Final = text("""
-INSERT INTO kept_start VALUES (:topic_id, :partition, 0, '[]', :topic) ON CONFLICT (topic_id, partition) DO UPDATE SET topic = excluded.topic
+INSERT INTO kept_start
+VALUES (:topic_id, :partition, 0, '[]', :topic)
+ON CONFLICT (topic_id, partition) DO UPDATE SET topic = excluded.topic
 """)
 _RECORD_END: Final = text("""
-INSERT INTO trashed_end VALUES (:topic_id, :partition, :end_offset, :deleted_ms, :keep_ms) ON CONFLICT (topic_id, partition)
-DO UPDATE SET (end_offset, deleted_ms, keep_ms) = (excluded.end_offset, excluded.deleted_ms, excluded.keep_ms)
+INSERT INTO trashed_end
+VALUES (:topic_id, :partition, :end_offset, :deleted_ms, :keep_ms)
+ON CONFLICT (topic_id, partition) DO UPDATE SET
+  (end_offset, deleted_ms, keep_ms) = (excluded.end_offset, excluded.deleted_ms, excluded.keep_ms)
 """)
 _Number = Annotated[int, Field(ge=0, lt=2**63)]
 

@@ -39,7 +39,9 @@ _IS_RECOVERED: Final = _COLUMNS.phase.in_([phase.value for phase in COMPLETED.va
 _NAME: Final = func.concat(_COLUMNS.marker_producer, _COLUMNS.started_ms)
 _POLLS, _POLL_S = 10, 0.1
 _UNMIRRORED_HEADS: Final = text("""
-SELECT shard, head_sequence FROM journal_shard WHERE head_sequence > checkpoint_sequence AND EXISTS (SELECT FROM transaction_log)
+SELECT shard, head_sequence
+FROM journal_shard
+WHERE head_sequence > checkpoint_sequence AND EXISTS (SELECT FROM transaction_log)
 """)
 
 

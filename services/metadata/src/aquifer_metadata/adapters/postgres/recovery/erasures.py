@@ -27,10 +27,18 @@ _IS_GONE: Final = " AND ".join(
     for table in ("topic", "deleted_topic", "kafka_topic")
 )
 ERASED: Final = f"""
-SELECT topic_id, min(topic) AS name, array_agg(partition ORDER BY partition) AS partitions, max(greatest(0, delete_event_timestamp_ms, (
-  SELECT max(event_timestamp_ms) FROM remote_log_segment s WHERE (s.topic_id, s.partition) = (p.topic_id, p.partition)))) AS given_up_ms
-FROM remote_log_partition p WHERE delete_state IS NOT NULL AND {_IS_GONE} AND {{condition}}
-GROUP BY topic_id HAVING max(delete_state) > {_MARKED} ORDER BY topic_id
+SELECT topic_id, min(topic) AS name,
+  array_agg(partition ORDER BY partition) AS partitions,
+  max(greatest(
+    0, delete_event_timestamp_ms,
+    (SELECT max(event_timestamp_ms)
+     FROM remote_log_segment s
+     WHERE (s.topic_id, s.partition) = (p.topic_id, p.partition)))) AS given_up_ms
+FROM remote_log_partition p
+WHERE delete_state IS NOT NULL AND {_IS_GONE} AND {{condition}}
+GROUP BY topic_id
+HAVING max(delete_state) > {_MARKED}
+ORDER BY topic_id
 """
 DUE: Final = f"""
 SELECT topic_id, partition FROM remote_log_partition p
@@ -40,29 +48,49 @@ WHERE delete_state = {_MARKED} AND {_IS_GONE} AND NOT {DELETION_SUSPENDED}
 """
 """Selects the marked partitions that nothing protects. While a metadata topic is in use, deletions start there."""
 _RECORD_STARTS: Final = f"""
-INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, broker_id, event_timestamp_ms, reason, trace_id, delete_state)
-SELECT topic_id, partition, version, {DATABASE_NOW_MS}, delete_broker_id, delete_event_timestamp_ms, 'topic deleted', '', delete_state
-FROM started RETURNING topic_id
+INSERT INTO remote_log_segment_event (
+  topic_id, partition, version, timestamp_ms, broker_id, event_timestamp_ms, reason, trace_id,
+  delete_state)
+SELECT topic_id, partition, version, {DATABASE_NOW_MS}, delete_broker_id, delete_event_timestamp_ms,
+  'topic deleted', '', delete_state
+FROM started
+RETURNING topic_id
 """
 _START: Final = text(f"""
 WITH started AS (
-  UPDATE remote_log_partition SET version = version + 1, delete_state = {_STARTED}, delete_event_timestamp_ms = {DATABASE_NOW_MS}
-  WHERE (topic_id, partition) IN ({DUE} ORDER BY 1, 2 FOR UPDATE OF p) RETURNING *)
-{_RECORD_STARTS}""")
+  UPDATE remote_log_partition
+  SET version = version + 1,
+    delete_state = {_STARTED},
+    delete_event_timestamp_ms = {DATABASE_NOW_MS}
+  WHERE (topic_id, partition) IN ({DUE} ORDER BY 1, 2 FOR UPDATE OF p)
+  RETURNING *)
+{_RECORD_STARTS}
+""")
 _RESUME: Final = text(f"""
 WITH started AS (
-  INSERT INTO remote_log_partition AS r (topic_id, partition, topic, highest_leader_epoch, version, delete_state,
+  INSERT INTO remote_log_partition AS r (
+    topic_id, partition, topic, highest_leader_epoch, version, delete_state,
     delete_event_timestamp_ms, delete_broker_id)
   SELECT topic_id, unnest(partitions), name, -1, 1, {_STARTED}, given_up_ms, -1
-  FROM jsonb_to_recordset(CAST(:erased AS jsonb)) p (topic_id uuid, name text, partitions int[], given_up_ms bigint)
-  WHERE {_IS_GONE} AND NOT EXISTS (
-    SELECT FROM remote_log_partition x JOIN remote_log_segment s USING (topic_id, partition)
-    WHERE x.topic_id = p.topic_id AND x.delete_state IS NULL AND s.event_timestamp_ms > given_up_ms)
+  FROM jsonb_to_recordset(CAST(:erased AS jsonb)) p (
+    topic_id uuid, name text, partitions int[], given_up_ms bigint)
+  WHERE {_IS_GONE}
+    AND NOT EXISTS (
+      SELECT FROM remote_log_partition x
+      JOIN remote_log_segment s USING (topic_id, partition)
+      WHERE x.topic_id = p.topic_id
+        AND x.delete_state IS NULL
+        AND s.event_timestamp_ms > given_up_ms)
   ORDER BY 1, 2
-  ON CONFLICT (topic_id, partition) DO UPDATE
-  SET version = r.version + 1, delete_state = {_STARTED}, delete_event_timestamp_ms = excluded.delete_event_timestamp_ms, delete_broker_id = -1
-  WHERE coalesce(r.delete_state, {_MARKED}) <= {_STARTED} RETURNING *)
-{_RECORD_STARTS}""")
+  ON CONFLICT (topic_id, partition) DO UPDATE SET
+    version = r.version + 1,
+    delete_state = {_STARTED},
+    delete_event_timestamp_ms = excluded.delete_event_timestamp_ms,
+    delete_broker_id = -1
+  WHERE coalesce(r.delete_state, {_MARKED}) <= {_STARTED}
+  RETURNING *)
+{_RECORD_STARTS}
+""")
 
 
 class ErasedTopic(BaseModel):

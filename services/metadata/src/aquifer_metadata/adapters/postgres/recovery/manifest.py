@@ -280,45 +280,83 @@ UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
 EXCEPT SELECT topic_id FROM topic ORDER BY 1
 """)
 HEADER: Final = text(f"""
-SELECT cluster_id, version, version - idle_versions AS revision, next_producer_id, forgotten_ms, ARRAY({_BROKERS}) AS brokers,
-  ({_DEFAULTS}) AS defaults FROM cluster, producer_id_block
+SELECT cluster_id, version, version - idle_versions AS revision, next_producer_id, forgotten_ms,
+  ARRAY({_BROKERS}) AS brokers, ({_DEFAULTS}) AS defaults
+FROM cluster, producer_id_block
 """)
 _CLUSTER: Final = text(f"""
 SELECT cluster_id, version, next_producer_id, forgotten_ms,
-  ARRAY({_BROKERS}
-        UNION SELECT unnest(replicas) FROM topic_partition JOIN topic USING (topic_id) WHERE {_HAS_REPLICAS} ORDER BY 1) AS brokers,
-  ({_DEFAULTS}) AS defaults, ARRAY({EXCLUDED.text}) AS excluded_topic_ids
+  ARRAY(
+    {_BROKERS}
+    UNION
+    SELECT unnest(replicas)
+    FROM topic_partition
+    JOIN topic USING (topic_id)
+    WHERE {_HAS_REPLICAS}
+    ORDER BY 1) AS brokers,
+  ({_DEFAULTS}) AS defaults,
+  ARRAY({EXCLUDED.text}) AS excluded_topic_ids
 FROM cluster, producer_id_block
 """)
 _TOPICS: Final = """
-SELECT t.topic_id, t.name, t.configs, (
-  SELECT json_agg(json_build_object('partition', p.partition, 'replicas', p.replicas, 'leader_epoch', p.leader_epoch,
-    'partition_epoch', p.partition_epoch, 'shard', p.shard, 'log_start_offset', r.earliest_log_offset,
-    'journal_start_offset', coalesce(l.log_start_offset, 0), 'end_offset', coalesce(l.end_offset, 0),
-    'given_up_ms', CASE WHEN r.delete_state IS NULL THEN 0 ELSE greatest(1, r.delete_event_timestamp_ms, (
-      SELECT max(event_timestamp_ms) FROM remote_log_segment s WHERE (s.topic_id, s.partition) = (p.topic_id, p.partition))) END
-    ) ORDER BY p.partition)
-  FROM topic_partition p LEFT JOIN remote_log_partition r USING (topic_id, partition)
-  LEFT JOIN coordinated_log l USING (topic_id, partition)
-  WHERE p.topic_id = t.topic_id) AS partitions
-FROM topic t WHERE {condition} ORDER BY t.name
+SELECT t.topic_id, t.name, t.configs,
+  (SELECT json_agg(
+     json_build_object(
+       'partition', p.partition,
+       'replicas', p.replicas,
+       'leader_epoch', p.leader_epoch,
+       'partition_epoch', p.partition_epoch,
+       'shard', p.shard,
+       'log_start_offset', r.earliest_log_offset,
+       'journal_start_offset', coalesce(l.log_start_offset, 0),
+       'end_offset', coalesce(l.end_offset, 0),
+       'given_up_ms', CASE
+         WHEN r.delete_state IS NULL THEN 0
+         ELSE greatest(
+           1, r.delete_event_timestamp_ms,
+           (SELECT max(event_timestamp_ms)
+            FROM remote_log_segment s
+            WHERE (s.topic_id, s.partition) = (p.topic_id, p.partition)))
+       END)
+     ORDER BY p.partition)
+   FROM topic_partition p
+   LEFT JOIN remote_log_partition r USING (topic_id, partition)
+   LEFT JOIN coordinated_log l USING (topic_id, partition)
+   WHERE p.topic_id = t.topic_id) AS partitions
+FROM topic t
+WHERE {condition}
+ORDER BY t.name
 """
 # Only what a rebuild may rely on. It lacks log starts that are declared after the export, and may give other offsets
 # to the records that follow a coordinated partition's checkpoint.
 _BOUNDS: Final = f"""
-SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS end_offset, b.leader_epoch, b.losses, b.divergence,
+SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS end_offset,
+  b.leader_epoch, b.losses, b.divergence,
   replace(b.basis, '{Basis.DECLARED}', '{Basis.RESTORED}') AS basis
-FROM partition_bounds b LEFT JOIN coordinated_log l USING (topic_id, partition)
-WHERE (b.start_offset > 0 OR b.end_offset > 0 OR b.losses <> '[]') AND {{condition}} ORDER BY topic_id, partition
+FROM partition_bounds b
+LEFT JOIN coordinated_log l USING (topic_id, partition)
+WHERE (b.start_offset > 0 OR b.end_offset > 0 OR b.losses <> '[]') AND {{condition}}
+ORDER BY topic_id, partition
 """
 _OWN: Final = "(x.topic_id, x.partition) = (p.topic_id, p.partition)"
 # A hidden topic's ISRs can change after the export, so they are left empty.
-SAVED_PARTITIONS: Final = f"""(
-  SELECT coalesce(jsonb_agg(jsonb_build_object('replicas', replicas, 'isr', CAST(ARRAY[] AS int[]), 'leader_epoch', leader_epoch,
-    'partition_epoch', partition_epoch, 'bounds', (SELECT to_jsonb(x) FROM partition_bounds x WHERE {_OWN}),
-    'log_start_offset', greatest(
-      (SELECT earliest_log_offset FROM remote_log_partition x WHERE {_OWN}), (SELECT log_start_offset FROM coordinated_log x WHERE {_OWN}))
-  ) ORDER BY partition), '[]') FROM topic_partition p WHERE p.topic_id = t.topic_id)"""
+SAVED_PARTITIONS: Final = f"""
+(SELECT coalesce(
+   jsonb_agg(
+     jsonb_build_object(
+       'replicas', replicas,
+       'isr', CAST(ARRAY[] AS int[]),
+       'leader_epoch', leader_epoch,
+       'partition_epoch', partition_epoch,
+       'bounds', (SELECT to_jsonb(x) FROM partition_bounds x WHERE {_OWN}),
+       'log_start_offset', greatest(
+         (SELECT earliest_log_offset FROM remote_log_partition x WHERE {_OWN}),
+         (SELECT log_start_offset FROM coordinated_log x WHERE {_OWN})))
+     ORDER BY partition),
+   '[]')
+ FROM topic_partition p
+ WHERE p.topic_id = t.topic_id)
+"""
 _DELETED: Final = f"""
 SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {SAVED_PARTITIONS} ELSE partitions END AS partitions,
   group_offsets, share_states, deleted_ms, kept_until_ms, restored_from
@@ -328,12 +366,18 @@ _GRACE_OF: Final = "greatest(0, ({0} ->> 4)::bigint - ({0} ->> 3)::bigint)"
 # To bound the manifest, the last of successive steps with one grace period stands for them. The
 # storage service's copy has each step.
 _KEPT_STARTS: Final = f"""
-SELECT topic_id, partition, start_offset, (
-  SELECT coalesce(jsonb_agg(jsonb_build_array(NULL, step -> 1, steps -> 0 -> 2, step -> 3, step -> 4) ORDER BY number), '[]')
-  FROM jsonb_array_elements(steps) WITH ORDINALITY s (step, number)
-  WHERE number = jsonb_array_length(steps) OR {_GRACE_OF.format("step")} <> {_GRACE_OF.format("steps -> number::int")}) AS steps
-FROM kept_start JOIN {HOSTED} t USING (topic_id)
-WHERE (start_offset > 0 OR steps <> '[]') AND {{condition}} ORDER BY topic_id, partition
+SELECT topic_id, partition, start_offset,
+  (SELECT coalesce(
+     jsonb_agg(
+       jsonb_build_array(NULL, step -> 1, steps -> 0 -> 2, step -> 3, step -> 4) ORDER BY number),
+     '[]')
+   FROM jsonb_array_elements(steps) WITH ORDINALITY s (step, number)
+   WHERE number = jsonb_array_length(steps)
+     OR {_GRACE_OF.format("step")} <> {_GRACE_OF.format("steps -> number::int")}) AS steps
+FROM kept_start
+JOIN {HOSTED} t USING (topic_id)
+WHERE (start_offset > 0 OR steps <> '[]') AND {{condition}}
+ORDER BY topic_id, partition
 """
 CREDENTIALS: Final = text(
     "SELECT name, mechanism, encode(salt, 'hex') AS salt FROM scram_credential ORDER BY name, mechanism"

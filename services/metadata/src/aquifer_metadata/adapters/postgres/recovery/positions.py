@@ -36,17 +36,30 @@ _NEWEST: Final = "(SELECT number FROM database_position ORDER BY number DESC LIM
 _NOW: Final = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
 _NEXT: Final = f"greatest({_NOW}, {_NEWEST} + 1)"
 # With `<=`, only the primary key gives this order. With `=`, the planner might walk the index of numbers instead.
-_OF_SERVICE: Final = """(SELECT number FROM (
-  SELECT * FROM service_position WHERE writer <= {0} ORDER BY writer DESC, number DESC LIMIT 1) last WHERE writer = {0})"""
+_OF_SERVICE: Final = """
+(SELECT number
+ FROM (
+   SELECT *
+   FROM service_position
+   WHERE writer <= {0}
+   ORDER BY writer DESC, number DESC LIMIT 1) last
+ WHERE writer = {0})
+"""
 _OF_OTHER: Final = "(SELECT number FROM ONLY database_position WHERE writer = {0})"
 _LAST_OF: Final = f"greatest({_OF_SERVICE}, {_OF_OTHER})"
-_HAS: Final = f"""%(seen_number)s <= greatest(0, {_LAST_OF.format("%(seen_writer)s")}, {_OF_OTHER.format(f"'{REBUILD_WRITER}'")})"""
+_HAS: Final = f"""
+%(seen_number)s <= greatest(
+  0, {_LAST_OF.format("%(seen_writer)s")}, {_OF_OTHER.format(f"'{REBUILD_WRITER}'")})
+"""
 _MAY_ADVANCE: Final = f"{_HAS} AND admission <> 'refused' AND NOT EXISTS (SELECT FROM cluster_recovery WHERE outdated)"
 # A writer's advances never overlap, and it takes a new name after one that fails.
 _ADD: Final = f"""
 added AS (INSERT INTO service_position SELECT %(writer)s, {{}} RETURNING number),
 replaced AS (
-  DELETE FROM service_position WHERE writer = %(writer)s AND number = {_OF_SERVICE.format("%(writer)s")} AND EXISTS (SELECT FROM added))
+  DELETE FROM service_position
+  WHERE writer = %(writer)s
+    AND number = {_OF_SERVICE.format("%(writer)s")}
+    AND EXISTS (SELECT FROM added))
 SELECT number, (SELECT cluster_id FROM cluster) FROM added
 """
 _ADVANCE: Final = DriverStatement(
@@ -54,8 +67,13 @@ _ADVANCE: Final = DriverStatement(
     replan_runs=REPLAN_RUNS,
 )
 _RECORD_RESERVED: Final = """
-INSERT INTO database_position AS p (writer, number, cluster_version) SELECT '{writer}', {number}, version FROM cluster WHERE {condition}
-ON CONFLICT (writer) DO UPDATE SET number = greatest(p.number, excluded.number), cluster_version = excluded.cluster_version
+INSERT INTO database_position AS p (writer, number, cluster_version)
+SELECT '{writer}', {number}, version
+FROM cluster
+WHERE {condition}
+ON CONFLICT (writer) DO UPDATE SET
+  number = greatest(p.number, excluded.number),
+  cluster_version = excluded.cluster_version
 RETURNING number
 """
 _RECORD_LOST: Final = _RECORD_RESERVED.format(
@@ -67,15 +85,20 @@ _RECORD_REBUILD: Final = text(
 # The newest position comes first. A crash resets the statistics, but does not restart the postmaster.
 _HISTORY: Final = DriverStatement(
     f"""
-SELECT c.cluster_id, EXISTS (SELECT FROM cluster_recovery WHERE outdated),
-  concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()), current_setting('synchronous_standby_names') <> '',
-  p.writer, p.number, p.cluster_version >= c.version, c.admission = 'refused'
-FROM cluster c LEFT JOIN (
-  SELECT * FROM database_position WHERE number = {_NEWEST} UNION ALL
-  SELECT asked, {_LAST_OF.format("asked")}, -1 FROM unnest(CAST(%(writers)s AS text[])) asked
-) p ON p.number IS NOT NULL
-ORDER BY p.number DESC, p.writer DESC, p.cluster_version DESC
-""",
+    SELECT c.cluster_id,
+      EXISTS (SELECT FROM cluster_recovery WHERE outdated),
+      concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()),
+      current_setting('synchronous_standby_names') <> '',
+      p.writer, p.number, p.cluster_version >= c.version, c.admission = 'refused'
+    FROM cluster c
+    LEFT JOIN (
+        SELECT * FROM database_position WHERE number = {_NEWEST}
+        UNION ALL
+        SELECT asked, {_LAST_OF.format("asked")}, -1
+        FROM unnest(CAST(%(writers)s AS text[])) asked) p
+      ON p.number IS NOT NULL
+    ORDER BY p.number DESC, p.writer DESC, p.cluster_version DESC
+    """,
     replan_runs=REPLAN_RUNS // 8,
 )
 # Positions are times in microseconds, and WAL epochs times in milliseconds.
@@ -85,8 +108,10 @@ SELECT number / 1000 + 1 FROM ONLY database_position WHERE writer = '{REBUILD_WR
     AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true' AND NOT paused_by_restore)
 """)
 _ADD_RESTORED: Final = text("""
-INSERT INTO kafka_topic (topic_id, cluster_id, restored_from, restored_name) SELECT :id, :cluster_id, :source, :name
-WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = :id) AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :id)
+INSERT INTO kafka_topic (topic_id, cluster_id, restored_from, restored_name)
+SELECT :id, :cluster_id, :source, :name
+WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = :id)
+  AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :id)
 ON CONFLICT DO NOTHING
 """)
 _ADMIT: Final = text("UPDATE cluster SET admission = 'admitted'")

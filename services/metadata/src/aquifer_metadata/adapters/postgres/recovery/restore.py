@@ -64,17 +64,28 @@ _OFFSETS: Final = {"log_start_offset", "journal_start_offset", "end_offset", "gi
 # lost database's may have been ahead.
 _RAISE_COUNTERS: Final = text(f"""
 WITH clock AS (SELECT (extract(epoch FROM now()) * 1000000)::bigint AS micros),
-producers AS (UPDATE producer_id_block SET next_producer_id = greatest(:version, micros) + {_PRODUCER_ID_LEAD} FROM clock),
+producers AS (
+  UPDATE producer_id_block
+  SET next_producer_id = greatest(:version, micros) + {_PRODUCER_ID_LEAD}
+  FROM clock),
 watches AS (UPDATE remote_log_partition SET version = greatest(version, micros) FROM clock)
-UPDATE cluster SET cluster_id = :cluster_id, version = greatest(:version, micros), removed_broker_epoch = 0,
-  wal_floor = greatest(wal_epoch, micros / 1000), wal_epoch = greatest(wal_epoch, micros / 1000) + 1 FROM clock
+UPDATE cluster
+SET cluster_id = :cluster_id,
+  version = greatest(:version, micros),
+  removed_broker_epoch = 0,
+  wal_floor = greatest(wal_epoch, micros / 1000),
+  wal_epoch = greatest(wal_epoch, micros / 1000) + 1
+FROM clock
 """)
 # Also cancels a deletion that was undone after the database's backup was taken.
 _RESTORE_REMOTE_PARTITION: Final = text("""
-INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version, earliest_log_offset)
+INSERT INTO remote_log_partition AS p (
+  topic_id, partition, topic, highest_leader_epoch, version, earliest_log_offset)
 VALUES (:topic_id, :partition, :topic, -1, 0, :log_start_offset)
-ON CONFLICT (topic_id, partition) DO UPDATE
-SET earliest_log_offset = greatest(p.earliest_log_offset, excluded.earliest_log_offset, :unrecorded_start), delete_state = NULL
+ON CONFLICT (topic_id, partition) DO UPDATE SET
+  earliest_log_offset = greatest(
+    p.earliest_log_offset, excluded.earliest_log_offset, :unrecorded_start),
+  delete_state = NULL
 """)
 
 

@@ -32,11 +32,16 @@ _KEPT: Final = deleted_topic.c
 _IS_LIVE: Final = exists().where(topic.c.topic_id == _KEPT.topic_id)
 _REVISE: Final = update(deleted_topic).where(_KEPT.topic_id == bindparam("id"))
 _EXTEND: Final = text(f"""
-UPDATE deleted_topic SET kept_until_ms = greatest(kept_until_ms, {deleted_topics.DATABASE_NOW_MS} + least(kept_until_ms - deleted_ms, {DEFAULT_GRACE_MS}))
+UPDATE deleted_topic
+SET kept_until_ms = greatest(
+  kept_until_ms,
+  {deleted_topics.DATABASE_NOW_MS} + least(kept_until_ms - deleted_ms, {DEFAULT_GRACE_MS}))
 """)
 _UNMARK: Final = text(f"""
-UPDATE remote_log_partition SET delete_state = NULL, delete_event_timestamp_ms = NULL, delete_broker_id = NULL
-WHERE topic_id = ANY (CAST(:topic_ids AS uuid[])) AND delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_MARKED:d}
+UPDATE remote_log_partition
+SET delete_state = NULL, delete_event_timestamp_ms = NULL, delete_broker_id = NULL
+WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))
+  AND delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_MARKED:d}
 """)
 
 

@@ -38,48 +38,86 @@ _LOCKED: Final = f"""LATERAL (SELECT version, delete_state, highest_leader_epoch
 STEP: Final = DriverStatement(f"""
 WITH locked AS MATERIALIZED (
   SELECT q.*, p.version
-  FROM json_to_recordset(%(writes)s::json) AS q (number int, topic_id uuid, partition int, segment_ids uuid[], state smallint,
-    from_states smallint[], needs_mark boolean, leader_epoch int, broker_id int, event_timestamp_ms bigint, reason text,
-    trace_id text, now_ms bigint),
-  {_LOCKED}
-    AND (q.leader_epoch IS NULL OR p.highest_leader_epoch <= q.leader_epoch)
-    AND coalesce(p.delete_state <> {_FORGOTTEN}, NOT q.needs_mark)),
+  FROM json_to_recordset(%(writes)s::json) AS q (
+      number int, topic_id uuid, partition int, segment_ids uuid[], state smallint,
+      from_states smallint[], needs_mark boolean, leader_epoch int, broker_id int,
+      event_timestamp_ms bigint, reason text, trace_id text, now_ms bigint),
+    {_LOCKED}
+      AND (q.leader_epoch IS NULL OR p.highest_leader_epoch <= q.leader_epoch)
+      AND coalesce(p.delete_state <> {_FORGOTTEN}, NOT q.needs_mark)),
 found AS MATERIALIZED (
   SELECT q.number, q.version + wanted.place AS version, s.*
-  FROM locked q, unnest(q.segment_ids) WITH ORDINALITY AS wanted (segment_id, place),
-  LATERAL (SELECT x.segment_id, x.topic_id, x.partition, x.state AS from_state, x.leader_epochs, x.custom_metadata,
-      x.event_timestamp_ms AS last_event_ms, coalesce(q.broker_id, x.broker_id) AS broker_id,
-      CASE q.state WHEN {_GONE} THEN to_jsonb(x) - 'custom_metadata' END AS gone_segment
-    FROM remote_log_segment x WHERE x.segment_id = wanted.segment_id LIMIT 1) s
-  WHERE s.topic_id = q.topic_id AND s.partition = q.partition AND s.from_state = ANY (q.from_states)
+  FROM locked q,
+    unnest(q.segment_ids) WITH ORDINALITY AS wanted (segment_id, place),
+    LATERAL (
+      SELECT x.segment_id, x.topic_id, x.partition, x.state AS from_state, x.leader_epochs,
+        x.custom_metadata, x.event_timestamp_ms AS last_event_ms,
+        coalesce(q.broker_id, x.broker_id) AS broker_id,
+        CASE q.state WHEN {_GONE} THEN to_jsonb(x) - 'custom_metadata' END AS gone_segment
+      FROM remote_log_segment x
+      WHERE x.segment_id = wanted.segment_id
+      LIMIT 1) s
+  WHERE s.topic_id = q.topic_id
+    AND s.partition = q.partition
+    AND s.from_state = ANY (q.from_states)
     AND (s.from_state, s.last_event_ms) <> (q.state, q.event_timestamp_ms)),
 taken AS (
-  UPDATE remote_log_partition p SET version = q.version + cardinality(q.segment_ids),
+  UPDATE remote_log_partition p
+  SET version = q.version + cardinality(q.segment_ids),
     highest_leader_epoch = greatest(p.highest_leader_epoch, q.leader_epoch)
-  FROM locked q WHERE p.topic_id = q.topic_id AND p.partition = q.partition
+  FROM locked q
+  WHERE p.topic_id = q.topic_id
+    AND p.partition = q.partition
     AND cardinality(q.segment_ids) = (SELECT count(*) FROM found WHERE number = q.number)
-    AND (q.state = {_GONE} OR NOT EXISTS (
-      SELECT FROM remote_log_segment_epoch WHERE {_OF_Q} AND finished_version IS NOT NULL AND NOT referenced OFFSET 0))
+    AND (
+      q.state = {_GONE}
+      OR NOT EXISTS (
+        SELECT FROM remote_log_segment_epoch
+        WHERE {_OF_Q} AND finished_version IS NOT NULL AND NOT referenced OFFSET 0))
   RETURNING q.number, q.state, q.leader_epoch, q.event_timestamp_ms, q.reason, q.trace_id, q.now_ms),
 chosen AS MATERIALIZED (SELECT * FROM taken JOIN found USING (number)),
 started AS (
-  UPDATE remote_log_segment s SET state = c.state, broker_id = c.broker_id, event_timestamp_ms = c.event_timestamp_ms,
-    version = c.version, updated_at_ms = c.now_ms, writer_leader_epoch = coalesce(c.leader_epoch, s.writer_leader_epoch)
-  FROM chosen c WHERE c.state = {_DELETING} AND s.segment_id = c.segment_id),
-removed AS (DELETE FROM remote_log_segment s USING chosen c WHERE c.state = {_GONE} AND s.segment_id = c.segment_id),
-ranges AS MATERIALIZED (SELECT topic_id, partition, unnest(leader_epochs) AS leader_epoch, segment_id, state FROM chosen),
+  UPDATE remote_log_segment s
+  SET state = c.state,
+    broker_id = c.broker_id,
+    event_timestamp_ms = c.event_timestamp_ms,
+    version = c.version,
+    updated_at_ms = c.now_ms,
+    writer_leader_epoch = coalesce(c.leader_epoch, s.writer_leader_epoch)
+  FROM chosen c
+  WHERE c.state = {_DELETING} AND s.segment_id = c.segment_id),
+removed AS (
+  DELETE FROM remote_log_segment s
+  USING chosen c
+  WHERE c.state = {_GONE} AND s.segment_id = c.segment_id),
+ranges AS MATERIALIZED (
+  SELECT topic_id, partition, unnest(leader_epochs) AS leader_epoch, segment_id, state
+  FROM chosen),
 hidden AS (
-  UPDATE remote_log_segment_epoch e SET referenced = false, finished_version = NULL FROM ranges r WHERE r.state = {_DELETING}
-    AND e.topic_id = r.topic_id AND e.partition = r.partition AND e.leader_epoch = r.leader_epoch AND e.segment_id = r.segment_id),
+  UPDATE remote_log_segment_epoch e
+  SET referenced = false, finished_version = NULL
+  FROM ranges r
+  WHERE r.state = {_DELETING}
+    AND e.topic_id = r.topic_id
+    AND e.partition = r.partition
+    AND e.leader_epoch = r.leader_epoch
+    AND e.segment_id = r.segment_id),
 removed_ranges AS (
-  DELETE FROM remote_log_segment_epoch e USING ranges r WHERE r.state = {_GONE}
-    AND e.topic_id = r.topic_id AND e.partition = r.partition AND e.leader_epoch = r.leader_epoch AND e.segment_id = r.segment_id),
+  DELETE FROM remote_log_segment_epoch e
+  USING ranges r
+  WHERE r.state = {_GONE}
+    AND e.topic_id = r.topic_id
+    AND e.partition = r.partition
+    AND e.leader_epoch = r.leader_epoch
+    AND e.segment_id = r.segment_id),
 logged AS (
-  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
-    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment)
-  SELECT topic_id, partition, version, now_ms, segment_id, from_state, state,
-    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment
-  FROM chosen ORDER BY number, version)
+  INSERT INTO remote_log_segment_event (
+    topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, broker_id,
+    event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment)
+  SELECT topic_id, partition, version, now_ms, segment_id, from_state, state, broker_id,
+    event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment
+  FROM chosen
+  ORDER BY number, version)
 SELECT number FROM taken
 """)
 """Takes a step for all named segments of each partition, unless one is in another state, or some
@@ -89,23 +127,34 @@ copy there hides another.
 MOVE_PARTITION: Final = DriverStatement(f"""
 WITH locked AS MATERIALIZED (
   SELECT q.*, p.version + 1 AS version
-  FROM json_to_recordset(%(writes)s::json) AS q (number int, topic text, topic_id uuid, partition int, state smallint,
-    from_state smallint, broker_id int, event_timestamp_ms bigint, trace_id text, now_ms bigint),
-  {_LOCKED} AND p.delete_state = q.from_state),
+  FROM json_to_recordset(%(writes)s::json) AS q (
+      number int, topic text, topic_id uuid, partition int, state smallint, from_state smallint,
+      broker_id int, event_timestamp_ms bigint, trace_id text, now_ms bigint),
+    {_LOCKED} AND p.delete_state = q.from_state),
 taken AS (
-  UPDATE remote_log_partition p SET version = q.version, delete_state = q.state,
-    delete_event_timestamp_ms = q.event_timestamp_ms, delete_broker_id = q.broker_id
-  FROM locked q WHERE p.topic_id = q.topic_id AND p.partition = q.partition AND (q.state <> {_FORGOTTEN}
-    OR NOT EXISTS (SELECT FROM remote_log_segment WHERE {_OF_Q} OFFSET 0)
-      AND NOT EXISTS (SELECT FROM task_pause WHERE topic = q.topic AND {_OF_Q} OFFSET 0))
+  UPDATE remote_log_partition p
+  SET version = q.version,
+    delete_state = q.state,
+    delete_event_timestamp_ms = q.event_timestamp_ms,
+    delete_broker_id = q.broker_id
+  FROM locked q
+  WHERE p.topic_id = q.topic_id
+    AND p.partition = q.partition
+    AND (
+      q.state <> {_FORGOTTEN}
+      OR NOT EXISTS (SELECT FROM remote_log_segment WHERE {_OF_Q} OFFSET 0)
+        AND NOT EXISTS (SELECT FROM task_pause WHERE topic = q.topic AND {_OF_Q} OFFSET 0))
   RETURNING q.*),
 forgotten AS (
-  DELETE FROM remote_log_epoch e USING taken q
+  DELETE FROM remote_log_epoch e
+  USING taken q
   WHERE q.state = {_FORGOTTEN} AND e.topic_id = q.topic_id AND e.partition = q.partition),
 logged AS (
-  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, broker_id, event_timestamp_ms, reason,
-    trace_id, delete_state)
-  SELECT topic_id, partition, version, now_ms, broker_id, event_timestamp_ms, '', trace_id, state FROM taken)
+  INSERT INTO remote_log_segment_event (
+    topic_id, partition, version, timestamp_ms, broker_id, event_timestamp_ms, reason, trace_id,
+    delete_state)
+  SELECT topic_id, partition, version, now_ms, broker_id, event_timestamp_ms, '', trace_id, state
+  FROM taken)
 SELECT number FROM taken
 """)
 """Starts the deletion of marked partitions, and finishes that of partitions with no segment or pause left."""

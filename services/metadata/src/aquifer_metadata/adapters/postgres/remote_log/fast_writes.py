@@ -53,68 +53,121 @@ _MAX_BATCH_SIZE: Final = 64
 WRITE: Final = DriverStatement(f"""
 WITH locked AS MATERIALIZED (
   SELECT q.*, p.version + 1 AS version, p.delete_state
-  FROM json_to_recordset(%(writes)s::json) AS q (number int, state smallint, segment_id uuid, topic_id uuid, partition int,
-    leader_epoch int, broker_id int, event_timestamp_ms bigint, custom_metadata bytea, reason text, trace_id text, now_ms bigint,
-    start_offset bigint, end_offset bigint, max_timestamp_ms bigint, segment_size_bytes bigint, txn_index_empty boolean,
-    epochs int[], epoch_starts bigint[], epoch_ends bigint[]),
-  LATERAL (SELECT version, delete_state, highest_leader_epoch FROM remote_log_partition
-    WHERE topic_id = q.topic_id AND partition = q.partition LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED) p
-  WHERE p.version = (SELECT version FROM remote_log_partition WHERE topic_id = q.topic_id AND partition = q.partition)
+  FROM json_to_recordset(%(writes)s::json) AS q (
+      number int, state smallint, segment_id uuid, topic_id uuid, partition int, leader_epoch int,
+      broker_id int, event_timestamp_ms bigint, custom_metadata bytea, reason text, trace_id text,
+      now_ms bigint, start_offset bigint, end_offset bigint, max_timestamp_ms bigint,
+      segment_size_bytes bigint, txn_index_empty boolean, epochs int[], epoch_starts bigint[],
+      epoch_ends bigint[]),
+    LATERAL (
+      SELECT version, delete_state, highest_leader_epoch
+      FROM remote_log_partition
+      WHERE topic_id = q.topic_id AND partition = q.partition
+      LIMIT 1
+      FOR NO KEY UPDATE SKIP LOCKED) p
+  WHERE p.version = (
+      SELECT version
+      FROM remote_log_partition
+      WHERE topic_id = q.topic_id AND partition = q.partition)
     AND (q.leader_epoch IS NULL OR p.highest_leader_epoch <= q.leader_epoch)),
 finishing AS MATERIALIZED (
-  SELECT q.number, e.leader_epoch, e.end_offset, coalesce(e.start_offset <= (
-    SELECT o.end_offset FROM remote_log_segment_epoch o
-    WHERE o.topic_id = q.topic_id AND o.partition = q.partition AND o.leader_epoch = e.leader_epoch
-      AND o.start_offset <= e.end_offset AND o.referenced
-    ORDER BY o.start_offset DESC LIMIT 1), false) AS overlaps_another
+  SELECT q.number, e.leader_epoch, e.end_offset,
+    coalesce(
+      e.start_offset <= (
+        SELECT o.end_offset
+        FROM remote_log_segment_epoch o
+        WHERE o.topic_id = q.topic_id
+          AND o.partition = q.partition
+          AND o.leader_epoch = e.leader_epoch
+          AND o.start_offset <= e.end_offset
+          AND o.referenced
+        ORDER BY o.start_offset DESC LIMIT 1),
+      false) AS overlaps_another
   FROM locked q,
-  LATERAL (SELECT * FROM remote_log_segment WHERE segment_id = q.segment_id LIMIT 1) s,
-  unnest(s.leader_epochs) AS own (epoch),
-  LATERAL (SELECT * FROM remote_log_segment_epoch
-    WHERE topic_id = q.topic_id AND partition = q.partition AND leader_epoch = own.epoch AND segment_id = q.segment_id LIMIT 1) e
-  WHERE q.state = {_FINISHED} AND s.state = {_STARTED} AND s.topic_id = q.topic_id AND s.partition = q.partition),
+    LATERAL (SELECT * FROM remote_log_segment WHERE segment_id = q.segment_id LIMIT 1) s,
+    unnest(s.leader_epochs) AS own (epoch),
+    LATERAL (
+      SELECT *
+      FROM remote_log_segment_epoch
+      WHERE topic_id = q.topic_id
+        AND partition = q.partition
+        AND leader_epoch = own.epoch
+        AND segment_id = q.segment_id
+      LIMIT 1) e
+  WHERE q.state = {_FINISHED}
+    AND s.state = {_STARTED}
+    AND s.topic_id = q.topic_id
+    AND s.partition = q.partition),
 taken AS (
-  UPDATE remote_log_partition p SET version = q.version, highest_leader_epoch = greatest(p.highest_leader_epoch, q.leader_epoch)
-  FROM locked q WHERE p.topic_id = q.topic_id AND p.partition = q.partition AND CASE q.state
-    WHEN {_STARTED} THEN q.delete_state IS NULL
-      AND NOT EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = q.segment_id OFFSET 0)
-      AND NOT EXISTS (SELECT FROM remote_log_segment WHERE segment_id = q.segment_id OFFSET 0)
-    ELSE q.delete_state IS DISTINCT FROM {_FORGOTTEN}
-      AND (SELECT NOT bool_or(overlaps_another) FROM finishing WHERE number = q.number) END
+  UPDATE remote_log_partition p
+  SET version = q.version, highest_leader_epoch = greatest(p.highest_leader_epoch, q.leader_epoch)
+  FROM locked q
+  WHERE p.topic_id = q.topic_id
+    AND p.partition = q.partition
+    AND CASE q.state
+      WHEN {_STARTED} THEN
+        q.delete_state IS NULL
+        AND NOT EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = q.segment_id OFFSET 0)
+        AND NOT EXISTS (SELECT FROM remote_log_segment WHERE segment_id = q.segment_id OFFSET 0)
+      ELSE
+        q.delete_state IS DISTINCT FROM {_FORGOTTEN}
+        AND (SELECT NOT bool_or(overlaps_another) FROM finishing WHERE number = q.number)
+    END
   RETURNING q.*),
 added AS (
-  INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, end_offset, broker_id,
-    max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,
+  INSERT INTO remote_log_segment (
+    segment_id, topic_id, partition, start_offset, end_offset, broker_id, max_timestamp_ms,
+    event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,
     custom_metadata, txn_index_empty, writer_leader_epoch, version, created_at_ms, updated_at_ms)
-  SELECT segment_id, topic_id, partition, start_offset, end_offset, broker_id,
-    max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state, epochs, epoch_starts,
-    custom_metadata, txn_index_empty, leader_epoch, version, now_ms, now_ms
-  FROM taken WHERE state = {_STARTED}),
+  SELECT segment_id, topic_id, partition, start_offset, end_offset, broker_id, max_timestamp_ms,
+    event_timestamp_ms, segment_size_bytes, state, epochs, epoch_starts, custom_metadata,
+    txn_index_empty, leader_epoch, version, now_ms, now_ms
+  FROM taken
+  WHERE state = {_STARTED}),
 added_ranges AS (
-  INSERT INTO remote_log_segment_epoch (topic_id, partition, leader_epoch, start_offset, segment_id, end_offset,
-    txn_index_empty, referenced)
-  SELECT topic_id, partition, r.leader_epoch, r.start_offset, segment_id, r.end_offset, txn_index_empty, false
-  FROM taken, unnest(epochs, epoch_starts, epoch_ends) AS r (leader_epoch, start_offset, end_offset)),
+  INSERT INTO remote_log_segment_epoch (
+    topic_id, partition, leader_epoch, start_offset, segment_id, end_offset, txn_index_empty,
+    referenced)
+  SELECT topic_id, partition, r.leader_epoch, r.start_offset, segment_id, r.end_offset,
+    txn_index_empty, false
+  FROM taken,
+    unnest(epochs, epoch_starts, epoch_ends) AS r (leader_epoch, start_offset, end_offset)),
 finished AS (
-  UPDATE remote_log_segment s SET state = q.state, broker_id = q.broker_id, event_timestamp_ms = q.event_timestamp_ms,
-    custom_metadata = q.custom_metadata, version = q.version, updated_at_ms = q.now_ms,
+  UPDATE remote_log_segment s
+  SET state = q.state,
+    broker_id = q.broker_id,
+    event_timestamp_ms = q.event_timestamp_ms,
+    custom_metadata = q.custom_metadata,
+    version = q.version,
+    updated_at_ms = q.now_ms,
     writer_leader_epoch = coalesce(q.leader_epoch, s.writer_leader_epoch)
-  FROM taken q WHERE q.state = {_FINISHED} AND s.segment_id = q.segment_id),
+  FROM taken q
+  WHERE q.state = {_FINISHED} AND s.segment_id = q.segment_id),
 finished_ranges AS MATERIALIZED (
-  SELECT topic_id, partition, r.leader_epoch, segment_id, r.end_offset, version FROM taken JOIN finishing r USING (number)),
+  SELECT topic_id, partition, r.leader_epoch, segment_id, r.end_offset, version
+  FROM taken
+  JOIN finishing r USING (number)),
 raised AS (
   INSERT INTO remote_log_epoch AS h (topic_id, partition, leader_epoch, highest_offset)
-  SELECT topic_id, partition, leader_epoch, end_offset FROM finished_ranges
+  SELECT topic_id, partition, leader_epoch, end_offset
+  FROM finished_ranges
   ON CONFLICT (topic_id, partition, leader_epoch)
-  DO UPDATE SET highest_offset = greatest(h.highest_offset, excluded.highest_offset)),
+    DO UPDATE SET highest_offset = greatest(h.highest_offset, excluded.highest_offset)),
 answering AS (
-  UPDATE remote_log_segment_epoch e SET referenced = true, finished_version = r.version FROM finished_ranges r
-  WHERE e.topic_id = r.topic_id AND e.partition = r.partition AND e.leader_epoch = r.leader_epoch AND e.segment_id = r.segment_id),
+  UPDATE remote_log_segment_epoch e
+  SET referenced = true, finished_version = r.version
+  FROM finished_ranges r
+  WHERE e.topic_id = r.topic_id
+    AND e.partition = r.partition
+    AND e.leader_epoch = r.leader_epoch
+    AND e.segment_id = r.segment_id),
 logged AS (
-  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
-    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id)
-  SELECT topic_id, partition, version, now_ms, segment_id, CASE state WHEN {_FINISHED} THEN {_STARTED} END, state,
-    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id
+  INSERT INTO remote_log_segment_event (
+    topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, broker_id,
+    event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id)
+  SELECT topic_id, partition, version, now_ms, segment_id,
+    CASE state WHEN {_FINISHED} THEN {_STARTED} END, state, broker_id, event_timestamp_ms,
+    custom_metadata, leader_epoch, reason, trace_id
   FROM taken)
 SELECT number FROM taken
 """)

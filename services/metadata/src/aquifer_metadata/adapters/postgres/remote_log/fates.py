@@ -35,15 +35,29 @@ _REPORTED: Final = "greatest(0, p.earliest_log_offset, a.log_start_offset, l.log
 CONFIRMED: Final = f"greatest(k.start_offset, {_REPORTED})"
 _IS_UNRECORDED: Final = f"{CONFIRMED} > coalesce((k.steps -> -1 ->> 1)::bigint, k.start_offset, 0)"
 # Stored by 0.6.0: no record of a deletion without a trash, which the history dates all the same.
-FATE_COLUMNS: Final = f"""q.topic_id, q.partition, coalesce(p.topic, a.topic, t.name, k.topic) AS topic, t.configs, k.start_offset, k.steps,
-  {_REPORTED} AS reported_offset, {CONFIRMED} AS confirmed_offset,
-  p.earliest_log_offset, p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
-  {DATABASE_NOW_MS} AS now_ms, CASE WHEN {_IS_UNRECORDED} THEN (
-    SELECT max(timestamp_ms) FROM remote_log_segment_event x
-    WHERE (x.topic_id, x.partition, x.earliest_log_offset) = (q.topic_id, q.partition, {CONFIRMED})) END AS moved_ms"""
-FATE_JOINS: Final = f"""LEFT JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN kept_start k USING (topic_id, partition)
-LEFT JOIN kafka_partition a USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
-LEFT JOIN {HOSTED} t USING (topic_id)"""
+FATE_COLUMNS: Final = f"""
+q.topic_id, q.partition,
+coalesce(p.topic, a.topic, t.name, k.topic) AS topic,
+t.configs, k.start_offset, k.steps,
+{_REPORTED} AS reported_offset,
+{CONFIRMED} AS confirmed_offset,
+p.earliest_log_offset,
+p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
+{DATABASE_NOW_MS} AS now_ms,
+CASE
+  WHEN {_IS_UNRECORDED} THEN (
+    SELECT max(timestamp_ms)
+    FROM remote_log_segment_event x
+    WHERE (x.topic_id, x.partition, x.earliest_log_offset) = (q.topic_id, q.partition, {CONFIRMED}))
+END AS moved_ms
+"""
+FATE_JOINS: Final = f"""
+LEFT JOIN remote_log_partition p USING (topic_id, partition)
+LEFT JOIN kept_start k USING (topic_id, partition)
+LEFT JOIN kafka_partition a USING (topic_id, partition)
+LEFT JOIN coordinated_log l USING (topic_id, partition)
+LEFT JOIN {HOSTED} t USING (topic_id)
+"""
 """With `FATE_COLUMNS`, gives the rows that `Fates` takes, for the partitions `q`."""
 _LOCKS: Final = [
     text(
@@ -54,8 +68,11 @@ _LOCKS: Final = [
 ]
 _READ: Final = text(f"SELECT {FATE_COLUMNS} FROM {untiered.GIVEN} {FATE_JOINS}")
 _SAVE: Final = text("""
-INSERT INTO kept_start SELECT * FROM jsonb_populate_recordset(NULL::kept_start, CAST(:rows AS jsonb))
-ON CONFLICT (topic_id, partition) DO UPDATE SET (start_offset, steps, topic) = (excluded.start_offset, excluded.steps, excluded.topic)
+INSERT INTO kept_start
+SELECT *
+FROM jsonb_populate_recordset(NULL::kept_start, CAST(:rows AS jsonb))
+ON CONFLICT (topic_id, partition) DO UPDATE SET
+  (start_offset, steps, topic) = (excluded.start_offset, excluded.steps, excluded.topic)
 """)
 _WITH_STEPS: Final = text(
     "SELECT topic_id, partition FROM kept_start WHERE topic_id = :topic_id AND steps <> '[]'"

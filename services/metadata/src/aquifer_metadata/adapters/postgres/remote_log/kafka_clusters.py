@@ -35,13 +35,24 @@ _HAS_PREVIOUS: Final = (
     "cluster_id = :cluster_id AND broker_id = :broker_id AND revision = :previous_revision"
 )
 _REPORT: Final = text(f"""
-INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report, revision, has_authorizer)
-VALUES (:cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report, :revision, :has_authorizer)
-ON CONFLICT (cluster_id, broker_id) DO UPDATE
-SET {_TIMES}, topic_ids = excluded.topic_ids, report = excluded.report, revision = excluded.revision, has_authorizer = excluded.has_authorizer
+INSERT INTO kafka_broker (
+  cluster_id, broker_id, reported_at, topic_ids, report, revision, has_authorizer)
+VALUES (
+  :cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report, :revision, :has_authorizer)
+ON CONFLICT (cluster_id, broker_id) DO UPDATE SET
+  {_TIMES},
+  topic_ids = excluded.topic_ids,
+  report = excluded.report,
+  revision = excluded.revision,
+  has_authorizer = excluded.has_authorizer
 """)
 _REPORT_CHANGED: Final = text(f"""
-UPDATE kafka_broker SET {_TIMES}, topic_ids = CAST(:topic_ids AS uuid[]), report = :report, revision = :revision, has_authorizer = :has_authorizer
+UPDATE kafka_broker
+SET {_TIMES},
+  topic_ids = CAST(:topic_ids AS uuid[]),
+  report = :report,
+  revision = :revision,
+  has_authorizer = :has_authorizer
 WHERE {_HAS_PREVIOUS}
 """)
 _NAMED_BEFORE: Final = text(
@@ -50,50 +61,85 @@ _NAMED_BEFORE: Final = text(
 _REPORT_UNCHANGED: Final = text(f"UPDATE kafka_broker SET {_TIMES} WHERE {_HAS_PREVIOUS}")
 # Stored by 0.4.0: reports without a revision.
 _REVISIONS: Final = text("""
-SELECT cluster_id, broker_id, coalesce(revision::text, reported_at::text), reported_at > now() - CAST(:within_ms AS int) * interval '1 ms'
-FROM kafka_broker ORDER BY cluster_id, broker_id
+SELECT cluster_id, broker_id, coalesce(revision::text, reported_at::text),
+  reported_at > now() - CAST(:within_ms AS int) * interval '1 ms'
+FROM kafka_broker
+ORDER BY cluster_id, broker_id
 """)
 # Unchanged rows are not even locked, since nearly all of a report is repeated.
 _KEEP_LED: Final = text("""
-INSERT INTO kafka_partition AS k (topic_id, partition, topic, leader_epoch, log_start_offset, latest_epochs)
-SELECT n.* FROM (
-  SELECT (r ->> 0)::uuid AS topic_id, (r ->> 1)::int AS partition, r ->> 2, (r ->> 3)::int, (r ->> 4)::bigint, r -> 5
+INSERT INTO kafka_partition AS k (
+  topic_id, partition, topic, leader_epoch, log_start_offset, latest_epochs)
+SELECT n.*
+FROM (
+  SELECT (r ->> 0)::uuid AS topic_id, (r ->> 1)::int AS partition, r ->> 2, (r ->> 3)::int,
+    (r ->> 4)::bigint, r -> 5
   FROM jsonb_array_elements(CAST(:rows AS jsonb)) r) n
 JOIN kafka_topic t ON t.topic_id = n.topic_id AND t.cluster_id = :cluster_id
-WHERE NOT EXISTS (SELECT FROM kafka_partition o WHERE (o.topic_id, o.partition) = (n.topic_id, n.partition) AND ROW(o.*) = ROW(n.*))
+WHERE NOT EXISTS (
+  SELECT FROM kafka_partition o
+  WHERE (o.topic_id, o.partition) = (n.topic_id, n.partition) AND ROW(o.*) = ROW(n.*))
 ORDER BY 1, 2
-ON CONFLICT (topic_id, partition) DO UPDATE
-SET leader_epoch = excluded.leader_epoch, log_start_offset = excluded.log_start_offset, latest_epochs = excluded.latest_epochs
+ON CONFLICT (topic_id, partition) DO UPDATE SET
+  leader_epoch = excluded.leader_epoch,
+  log_start_offset = excluded.log_start_offset,
+  latest_epochs = excluded.latest_epochs
 WHERE excluded.leader_epoch >= k.leader_epoch
 RETURNING topic_id, partition, log_start_offset,
-  (SELECT log_start_offset FROM kafka_partition o WHERE (o.topic_id, o.partition) = (k.topic_id, k.partition)) AS before
+  (SELECT log_start_offset
+   FROM kafka_partition o
+   WHERE (o.topic_id, o.partition) = (k.topic_id, k.partition)) AS before
 """)
 _RAISE_STARTS: Final = text("""
 WITH raised AS (
-  SELECT k.topic_id, k.partition, (r ->> 3)::bigint AS log_start_offset, k.log_start_offset AS before
+  SELECT k.topic_id, k.partition, (r ->> 3)::bigint AS log_start_offset,
+    k.log_start_offset AS before
   FROM jsonb_array_elements(CAST(:rows AS jsonb)) r
-  JOIN kafka_partition k ON (k.topic_id, k.partition, k.leader_epoch) = ((r ->> 0)::uuid, (r ->> 1)::int, (r ->> 2)::int)
+  JOIN kafka_partition k
+    ON (k.topic_id, k.partition, k.leader_epoch) = ((r ->> 0)::uuid, (r ->> 1)::int, (r ->> 2)::int)
   JOIN kafka_topic t ON t.topic_id = k.topic_id AND t.cluster_id = :cluster_id
-  WHERE k.log_start_offset < (r ->> 3)::bigint ORDER BY 1, 2 FOR UPDATE OF k)
-UPDATE kafka_partition k SET log_start_offset = raised.log_start_offset FROM raised
-WHERE (k.topic_id, k.partition) = (raised.topic_id, raised.partition) RETURNING raised.*
+  WHERE k.log_start_offset < (r ->> 3)::bigint
+  ORDER BY 1, 2
+  FOR UPDATE OF k)
+UPDATE kafka_partition k
+SET log_start_offset = raised.log_start_offset
+FROM raised
+WHERE (k.topic_id, k.partition) = (raised.topic_id, raised.partition)
+RETURNING raised.*
 """)
 # In a fixed order, so that concurrent claims do not deadlock.
 _CLAIM: Final = text("""
-INSERT INTO kafka_topic (topic_id, cluster_id) SELECT id, :cluster_id FROM unnest(CAST(:topic_ids AS uuid[])) id ORDER BY id ON CONFLICT DO NOTHING
+INSERT INTO kafka_topic (topic_id, cluster_id)
+SELECT id, :cluster_id
+FROM unnest(CAST(:topic_ids AS uuid[])) id
+ORDER BY id
+ON CONFLICT DO NOTHING
 """)
 _OTHER_OWNERS: Final = text("""
-SELECT topic_id, cluster_id FROM kafka_topic WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) AND cluster_id <> :cluster_id
+SELECT topic_id, cluster_id
+FROM kafka_topic
+WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) AND cluster_id <> :cluster_id
 """)
 # A locked segment is being deleted, or recorded by another broker.
 _RECORD_EMPTY_INDEXES: Final = text(f"""
-WITH recorded AS (UPDATE remote_log_segment SET txn_index_empty = true WHERE segment_id IN (
-    SELECT segment_id FROM remote_log_segment s JOIN kafka_topic t USING (topic_id)
-    WHERE segment_id = ANY(CAST(:segment_ids AS uuid[])) AND t.cluster_id = :cluster_id AND NOT txn_index_empty
-      AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d} FOR UPDATE OF s SKIP LOCKED)
+WITH recorded AS (
+  UPDATE remote_log_segment
+  SET txn_index_empty = true
+  WHERE segment_id IN (
+    SELECT segment_id
+    FROM remote_log_segment s
+    JOIN kafka_topic t USING (topic_id)
+    WHERE segment_id = ANY(CAST(:segment_ids AS uuid[]))
+      AND t.cluster_id = :cluster_id
+      AND NOT txn_index_empty
+      AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
+    FOR UPDATE OF s SKIP LOCKED)
   RETURNING topic_id, partition, segment_id, leader_epochs)
-UPDATE remote_log_segment_epoch e SET txn_index_empty = true FROM recorded r
-WHERE (e.topic_id, e.partition, e.segment_id) = (r.topic_id, r.partition, r.segment_id) AND e.leader_epoch = ANY(r.leader_epochs)
+UPDATE remote_log_segment_epoch e
+SET txn_index_empty = true
+FROM recorded r
+WHERE (e.topic_id, e.partition, e.segment_id) = (r.topic_id, r.partition, r.segment_id)
+  AND e.leader_epoch = ANY(r.leader_epochs)
 """)
 _REPORTS: Final = text("""
 SELECT cluster_id, broker_id, report, greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint AS age_ms,
@@ -102,32 +148,45 @@ SELECT cluster_id, broker_id, report, greatest(0, 1000 * extract(epoch FROM now(
 FROM kafka_broker b WHERE (cluster_id, broker_id) > (:cluster_id, :broker_id) ORDER BY cluster_id, broker_id LIMIT 16
 """)
 _TOPICS: Final = text("""
-SELECT DISTINCT ON (topic_id) topic_id, topic, coalesce(cluster_id, '') AS cluster_id, restored_from IS NOT NULL AS is_restored
-FROM remote_log_partition p LEFT JOIN kafka_topic USING (topic_id)
-WHERE topic_id > :after AND :name IN (topic, '') AND delete_state IS NULL
+SELECT DISTINCT ON (topic_id) topic_id, topic, coalesce(cluster_id, '') AS cluster_id,
+  restored_from IS NOT NULL AS is_restored
+FROM remote_log_partition p
+LEFT JOIN kafka_topic USING (topic_id)
+WHERE topic_id > :after
+  AND :name IN (topic, '')
+  AND delete_state IS NULL
   AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id)
   AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id)
-  AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)
+  AND EXISTS (
+    SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)
 ORDER BY topic_id LIMIT 1000
 """)
 _COUNT_PAGE: Final = 20_000
 _COUNTS: Final = text(f"""
 WITH page AS MATERIALIZED (
-  SELECT partition, version, {LAST_REASON} AS reason FROM remote_log_segment s
-  WHERE topic_id = :topic_id AND (partition, version) > (:partition, :version)
+  SELECT partition, version, {LAST_REASON} AS reason
+  FROM remote_log_segment s
+  WHERE topic_id = :topic_id
+    AND (partition, version) > (:partition, :version)
     AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
   ORDER BY partition, version LIMIT {_COUNT_PAGE})
-SELECT max(ARRAY[partition, version]) AS last, count(*) AS segments, count(*) FILTER (WHERE reason = '{ANOTHER_PLUGIN}') AS other,
+SELECT max(ARRAY[partition, version]) AS last, count(*) AS segments,
+  count(*) FILTER (WHERE reason = '{ANOTHER_PLUGIN}') AS other,
   count(*) FILTER (WHERE reason = '{IMPORTED_UNCHECKED}') AS unchecked
 FROM page
 """)
 _FORGET_BROKERS: Final = text("""
-DELETE FROM kafka_broker WHERE cluster_id = :cluster_id AND broker_id = coalesce(CAST(:broker_id AS int), broker_id) RETURNING broker_id
+DELETE FROM kafka_broker
+WHERE cluster_id = :cluster_id AND broker_id = coalesce(CAST(:broker_id AS int), broker_id)
+RETURNING broker_id
 """)
 # No broker would claim a restored topic again.
 _RELEASE_TOPICS: Final = text("""
-WITH partitions AS (DELETE FROM kafka_partition WHERE topic_id IN (SELECT topic_id FROM kafka_topic WHERE cluster_id = :cluster_id))
-DELETE FROM kafka_topic WHERE cluster_id = :cluster_id AND restored_from IS NULL
+WITH partitions AS (
+  DELETE FROM kafka_partition
+  WHERE topic_id IN (SELECT topic_id FROM kafka_topic WHERE cluster_id = :cluster_id))
+DELETE FROM kafka_topic
+WHERE cluster_id = :cluster_id AND restored_from IS NULL
 """)
 
 

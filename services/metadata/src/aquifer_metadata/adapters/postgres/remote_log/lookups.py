@@ -37,14 +37,20 @@ _OF_QUESTION = FLOOR.format(
 # Each subquery returns at most one row, so the plan is one probe per index and lookup.
 LOOKUP: Final = DriverStatement(f"""
 SELECT p.delete_state, {rows.METADATA_COLUMNS}
-FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[])
+FROM unnest(
+    %(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[])
   WITH ORDINALITY AS q (topic_id, partition, leader_epoch, log_offset, number)
 LEFT JOIN LATERAL (
-  SELECT p.delete_state FROM remote_log_partition p
-  WHERE p.topic_id = q.topic_id AND p.partition = q.partition LIMIT 1) p ON true
+  SELECT p.delete_state
+  FROM remote_log_partition p
+  WHERE p.topic_id = q.topic_id AND p.partition = q.partition
+  LIMIT 1) p ON true
 LEFT JOIN LATERAL ({_OF_QUESTION}) f ON true
 LEFT JOIN LATERAL (
-  SELECT * FROM remote_log_segment s WHERE s.segment_id = f.segment_id AND f.end_offset >= q.log_offset LIMIT 1) s ON true
+  SELECT *
+  FROM remote_log_segment s
+  WHERE s.segment_id = f.segment_id AND f.end_offset >= q.log_offset
+  LIMIT 1) s ON true
 ORDER BY q.number
 """)
 

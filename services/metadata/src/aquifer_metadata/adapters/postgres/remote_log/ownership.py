@@ -18,8 +18,10 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 
 _MANY_CHECKS: Final = 20
 STATE_IN_USE: Final = text(f"""
-SELECT configs ->> '{metadata_topic.STATE_CONFIG}' FROM topic
-WHERE configs ? '{metadata_topic.STATE_CONFIG}' AND configs ->> '{metadata_topic.STATE_CONFIG}' <> '{metadata_topic.TopicState.RETIRED}'
+SELECT configs ->> '{metadata_topic.STATE_CONFIG}'
+FROM topic
+WHERE configs ? '{metadata_topic.STATE_CONFIG}'
+  AND configs ->> '{metadata_topic.STATE_CONFIG}' <> '{metadata_topic.TopicState.RETIRED}'
 """)
 # Apache Kafka clusters may share the database. They have no topic rows and record no partition deletions.
 _IS_OURS: Final = text(f"""

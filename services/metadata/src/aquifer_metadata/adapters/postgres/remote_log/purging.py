@@ -23,20 +23,28 @@ _HELD = f"""held AS MATERIALIZED (
 _FORGET_BATCH = text(f"""
 WITH {_HELD},
 batch AS (
-  SELECT segment_id, leader_epochs FROM remote_log_segment
+  SELECT segment_id, leader_epochs
+  FROM remote_log_segment
   WHERE EXISTS (SELECT FROM held) AND topic_id = :topic_id AND partition = :partition
-  ORDER BY start_offset, segment_id LIMIT :batch_size FOR UPDATE),
+  ORDER BY start_offset, segment_id LIMIT :batch_size
+  FOR UPDATE),
 epochs AS (
   DELETE FROM remote_log_segment_epoch e
   USING (SELECT segment_id, unnest(leader_epochs) AS epoch FROM batch) b
-  WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = b.epoch
+  WHERE e.topic_id = :topic_id
+    AND e.partition = :partition
+    AND e.leader_epoch = b.epoch
     AND e.segment_id = b.segment_id),
 removed AS (
-  DELETE FROM remote_log_segment s USING batch WHERE s.segment_id = batch.segment_id
+  DELETE FROM remote_log_segment s
+  USING batch
+  WHERE s.segment_id = batch.segment_id
   RETURNING s.segment_id, s.state, s.broker_id, s.event_timestamp_ms)
-INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
-  broker_id, event_timestamp_ms, reason, trace_id)
-SELECT :topic_id, :partition, 0, :now_ms, segment_id, state, {_GONE}, broker_id, event_timestamp_ms, 'partition deleted', ''
+INSERT INTO remote_log_segment_event (
+  topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, broker_id,
+  event_timestamp_ms, reason, trace_id)
+SELECT :topic_id, :partition, 0, :now_ms, segment_id, state, {_GONE}, broker_id, event_timestamp_ms,
+  'partition deleted', ''
 FROM removed
 RETURNING segment_id
 """)

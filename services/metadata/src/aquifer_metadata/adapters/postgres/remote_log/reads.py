@@ -38,8 +38,12 @@ _FLOOR = FLOOR.format(
 # An old epoch has no row of its own, and is answered from the segments that it still has.
 _OF_EPOCH = "topic_id = :topic_id AND partition = :partition AND leader_epoch = :leader_epoch"
 HIGHEST = text(f"""
-SELECT coalesce((SELECT highest_offset FROM remote_log_epoch WHERE {_OF_EPOCH}), (
-  SELECT end_offset FROM remote_log_segment_epoch WHERE {_OF_EPOCH} AND referenced ORDER BY start_offset DESC LIMIT 1)) AS highest_offset
+SELECT coalesce(
+  (SELECT highest_offset FROM remote_log_epoch WHERE {_OF_EPOCH}),
+  (SELECT end_offset
+   FROM remote_log_segment_epoch
+   WHERE {_OF_EPOCH} AND referenced
+   ORDER BY start_offset DESC LIMIT 1)) AS highest_offset
 WHERE {_NOT_FORGOTTEN}
 """)
 
@@ -85,11 +89,19 @@ WHERE {_NOT_FORGOTTEN} AND NOT EXISTS (SELECT FROM chain WHERE start_offset > re
 """)
 
 _BY_TIMESTAMP = text(f"""
-SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s
-WHERE s.topic_id = :topic_id AND s.partition = :partition AND s.state = {_FINISHED}
-  AND s.max_timestamp_ms >= :timestamp_ms AND s.end_offset >= :min_end_offset AND {_NOT_FORGOTTEN}
-  AND s.start_offset >= :after_start AND (s.start_offset, -s.end_offset, s.segment_id) > (:after_start, -CAST(:after_end AS bigint), :after_id)
-ORDER BY s.start_offset, s.end_offset DESC, s.segment_id LIMIT :page_size
+SELECT {SEGMENT_COLUMNS}
+FROM remote_log_segment s
+WHERE s.topic_id = :topic_id
+  AND s.partition = :partition
+  AND s.state = {_FINISHED}
+  AND s.max_timestamp_ms >= :timestamp_ms
+  AND s.end_offset >= :min_end_offset
+  AND {_NOT_FORGOTTEN}
+  AND s.start_offset >= :after_start
+  AND (s.start_offset, -s.end_offset, s.segment_id)
+    > (:after_start, -CAST(:after_end AS bigint), :after_id)
+ORDER BY s.start_offset, s.end_offset DESC, s.segment_id
+LIMIT :page_size
 """)
 
 _EARLIEST = text(f"""

@@ -43,11 +43,19 @@ SELECT c.cluster_id, r.xmin::text AS revision, r.store_id, r.location FROM clust
 """)
 
 _OWNER: Final = text("""
-SELECT cluster_id, version, EXISTS (SELECT FROM topic WHERE topic_id = :topic_id UNION ALL SELECT FROM deleted_topic WHERE topic_id = :topic_id) AS has_topic,
-  EXISTS (SELECT FROM cluster_recovery WHERE storage_claims) AS storage_claims, admission <> 'admitted' AS is_new,
-  CASE WHEN EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic)
-    THEN EXISTS (SELECT FROM broker WHERE alive AND lease_expires_at > now())
-    ELSE EXISTS (SELECT FROM remote_log_partition WHERE highest_leader_epoch >= 0 AND delete_state IS NULL) END AS running
+SELECT cluster_id, version,
+  EXISTS (
+    SELECT FROM topic WHERE topic_id = :topic_id
+    UNION ALL
+    SELECT FROM deleted_topic WHERE topic_id = :topic_id) AS has_topic,
+  EXISTS (SELECT FROM cluster_recovery WHERE storage_claims) AS storage_claims,
+  admission <> 'admitted' AS is_new,
+  CASE
+    WHEN EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic)
+      THEN EXISTS (SELECT FROM broker WHERE alive AND lease_expires_at > now())
+    ELSE EXISTS (
+      SELECT FROM remote_log_partition WHERE highest_leader_epoch >= 0 AND delete_state IS NULL)
+  END AS running
 FROM cluster
 """)
 
@@ -73,13 +81,22 @@ ORDER BY s.updated_at_ms DESC LIMIT 16
 
 # While brokers work through deleted partitions at speed, a storage service would only repeat their
 # requests, so it waits up to an hour.
-_BROKERS_ARE_DELETING: Final = f"""(
-  SELECT count(*) >= 100 FROM (SELECT reason, timestamp_ms FROM remote_log_segment_event ORDER BY sequence DESC LIMIT 2000) e
-  WHERE reason IN ('{KAFKA_TOPIC_DELETED}', '{KAFKA_TIERING_DISABLED}') AND timestamp_ms > :before_ms)"""
+_BROKERS_ARE_DELETING: Final = f"""
+(SELECT count(*) >= 100
+ FROM (
+   SELECT reason, timestamp_ms FROM remote_log_segment_event ORDER BY sequence DESC LIMIT 2000) e
+ WHERE reason IN ('{KAFKA_TOPIC_DELETED}', '{KAFKA_TIERING_DISABLED}')
+   AND timestamp_ms > :before_ms)
+"""
 _STALLED: Final = text(f"""
-SELECT p.topic, {SEGMENT_COLUMNS} FROM remote_log_segment s JOIN remote_log_partition p USING (topic_id, partition)
-WHERE s.state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND s.segment_id > :after AND s.updated_at_ms <= :before_ms
-  AND p.delete_state IS NULL AND NOT EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = s.topic_id)
+SELECT p.topic, {SEGMENT_COLUMNS}
+FROM remote_log_segment s
+JOIN remote_log_partition p USING (topic_id, partition)
+WHERE s.state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d}
+  AND s.segment_id > :after
+  AND s.updated_at_ms <= :before_ms
+  AND p.delete_state IS NULL
+  AND NOT EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = s.topic_id)
   AND (s.updated_at_ms <= :before_ms - 3600000 OR NOT {_BROKERS_ARE_DELETING})
 ORDER BY s.segment_id LIMIT 500
 """)
@@ -92,25 +109,39 @@ ORDER BY p.topic_id, p.partition
 """)
 
 _USAGE_PAGE: Final = 1000
-_FINISHED_SEGMENTS: Final = f"""remote_log_segment s
-  WHERE s.topic_id = p.topic_id AND s.partition = p.partition AND s.state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}"""
+_FINISHED_SEGMENTS: Final = f"""
+remote_log_segment s
+WHERE s.topic_id = p.topic_id
+  AND s.partition = p.partition
+  AND s.state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
+"""
 _USAGE: Final = text(f"""
-SELECT p.topic_id, p.topic, p.partition, total.segments, coalesce(total.size_bytes, 0), coalesce(oldest.start_offset, 0),
-  coalesce(total.end_offset + 1, 0), coalesce(oldest.segment_size_bytes, 0), coalesce(oldest.end_offset + 1, 0),
+SELECT p.topic_id, p.topic, p.partition, total.segments, coalesce(total.size_bytes, 0),
+  coalesce(oldest.start_offset, 0), coalesce(total.end_offset + 1, 0),
+  coalesce(oldest.segment_size_bytes, 0), coalesce(oldest.end_offset + 1, 0),
   coalesce(nullif(oldest.max_timestamp_ms, -1), oldest.event_timestamp_ms, 0),
   total.unmerged, coalesce(total.uncompacted_bytes, 0), coalesce(replaced.size_bytes, 0)
 FROM (
-  SELECT topic_id, topic, partition FROM remote_log_partition
-  WHERE (topic_id, partition) > (:topic_id, :partition) AND :topic IN (topic, '') AND delete_state IS NULL
+  SELECT topic_id, topic, partition
+  FROM remote_log_partition
+  WHERE (topic_id, partition) > (:topic_id, :partition)
+    AND :topic IN (topic, '')
+    AND delete_state IS NULL
   ORDER BY topic_id, partition LIMIT {_USAGE_PAGE}) p
 CROSS JOIN LATERAL (
-  SELECT count(*) AS segments, sum(segment_size_bytes)::bigint AS size_bytes, max(end_offset) AS end_offset,
-    count(*) FILTER (WHERE rewrite IS NULL AND segment_size_bytes <= {MAX_REWRITTEN_BYTES // FAN_IN}) AS unmerged,
-    sum(segment_size_bytes) FILTER (WHERE coalesce((rewrite ->> 'compacted_below')::bigint, 0) <= end_offset)::bigint AS uncompacted_bytes
+  SELECT count(*) AS segments, sum(segment_size_bytes)::bigint AS size_bytes,
+    max(end_offset) AS end_offset,
+    count(*) FILTER (WHERE rewrite IS NULL AND segment_size_bytes <= {MAX_REWRITTEN_BYTES // FAN_IN})
+      AS unmerged,
+    sum(segment_size_bytes)
+      FILTER (WHERE coalesce((rewrite ->> 'compacted_below')::bigint, 0) <= end_offset)::bigint
+      AS uncompacted_bytes
   FROM {_FINISHED_SEGMENTS}) total
 LEFT JOIN (
-  SELECT topic_id, partition, sum(segment_size_bytes)::bigint AS size_bytes FROM remote_log_segment
-  WHERE state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND kept_until IS NOT NULL GROUP BY 1, 2) replaced USING (topic_id, partition)
+  SELECT topic_id, partition, sum(segment_size_bytes)::bigint AS size_bytes
+  FROM remote_log_segment
+  WHERE state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND kept_until IS NOT NULL
+  GROUP BY 1, 2) replaced USING (topic_id, partition)
 LEFT JOIN LATERAL (SELECT * FROM {_FINISHED_SEGMENTS} ORDER BY start_offset LIMIT 1) oldest ON true
 ORDER BY p.topic_id, p.partition
 """)

@@ -34,15 +34,24 @@ def _asked(name: str) -> str:
 _EPOCHS = _asked("lineage_epochs")
 _STARTS = _asked("lineage_starts")
 
-_QUESTION = """q AS MATERIALIZED (
-  SELECT %(lineage_epochs)s::int[] AS lineage_epochs, (%(lineage_epochs)s::int[])[1] AS first_epoch,
-    %(lineage_starts)s::bigint[] AS lineage_starts, %(log_start_offset)s::bigint AS log_start_offset,
-    %(log_end_offset)s::bigint AS log_end_offset, %(cut_off_ms)s::bigint AS cut_off_ms,
-    %(earliest_epoch)s::int AS earliest_epoch, %(now_ms)s::bigint - %(copy_abandoned_after_ms)s::bigint AS abandoned_before_ms,
-    %(retention_bytes)s::bigint AS retention_bytes, %(local_only_bytes)s::numeric AS local_only_bytes, (
-      SELECT min(s.start_offset) FROM remote_log_segment s
-      WHERE s.segment_id = ANY(%(in_progress)s::uuid[])
-        AND s.topic_id = %(topic_id)s AND s.partition = %(partition)s) AS untouchable_from)"""
+_QUESTION = """
+q AS MATERIALIZED (
+  SELECT %(lineage_epochs)s::int[] AS lineage_epochs,
+    (%(lineage_epochs)s::int[])[1] AS first_epoch,
+    %(lineage_starts)s::bigint[] AS lineage_starts,
+    %(log_start_offset)s::bigint AS log_start_offset,
+    %(log_end_offset)s::bigint AS log_end_offset,
+    %(cut_off_ms)s::bigint AS cut_off_ms,
+    %(earliest_epoch)s::int AS earliest_epoch,
+    %(now_ms)s::bigint - %(copy_abandoned_after_ms)s::bigint AS abandoned_before_ms,
+    %(retention_bytes)s::bigint AS retention_bytes,
+    %(local_only_bytes)s::numeric AS local_only_bytes,
+    (SELECT min(s.start_offset)
+     FROM remote_log_segment s
+     WHERE s.segment_id = ANY(%(in_progress)s::uuid[])
+       AND s.topic_id = %(topic_id)s
+       AND s.partition = %(partition)s) AS untouchable_from)
+"""
 
 # A segment of one epoch, which is nearly every one, needs no subquery.
 _INSIDE = f"""CASE WHEN cardinality(s.leader_epochs) = 1
@@ -99,64 +108,89 @@ _PIECE_BYTES = (
     f"CASE WHEN has_piece THEN {_SHARE.format(start='piece_start', end='end_offset')} ELSE 0 END"
 )
 
-_SURVEY = f"""survey_pieces AS NOT MATERIALIZED (
-  {_PIECES}
-  FROM (SELECT *, {_COVERED} FROM judged {_WINDOWS}) j {_ORDER}),
+_SURVEY = f"""
+survey_pieces AS NOT MATERIALIZED (
+  {_PIECES} FROM (SELECT *, {_COVERED} FROM judged {_WINDOWS}) j {_ORDER}),
 survey_classed AS NOT MATERIALIZED (
-  SELECT *, {_PIECE_BYTES} AS share_bytes, CASE
-    WHEN NOT touchable OR is_kept THEN NULL
-    WHEN state = {_FINISHED} AND last_epoch < {_asked("earliest_epoch")} AND end_offset < {_asked("log_end_offset")} THEN {_LEFT_LINEAGE}
-    WHEN state = {_STARTED} AND event_timestamp_ms < {_asked("abandoned_before_ms")} THEN {_ABANDONED}
-    WHEN state = {_DELETING} THEN {UNFINISHED} END AS class
+  SELECT *, {_PIECE_BYTES} AS share_bytes,
+    CASE
+      WHEN NOT touchable OR is_kept THEN NULL
+      WHEN state = {_FINISHED}
+        AND last_epoch < {_asked("earliest_epoch")}
+        AND end_offset < {_asked("log_end_offset")}
+        THEN {_LEFT_LINEAGE}
+      WHEN state = {_STARTED} AND event_timestamp_ms < {_asked("abandoned_before_ms")}
+        THEN {_ABANDONED}
+      WHEN state = {_DELETING} THEN {UNFINISHED}
+    END AS class
   FROM survey_pieces {_ORDER}),
 survey AS MATERIALIZED (
-  SELECT coalesce(sum(share_bytes), 0)::bigint AS remote_bytes, count(*) AS segments, max(start_offset) AS last_start,
+  SELECT coalesce(sum(share_bytes), 0)::bigint AS remote_bytes,
+    count(*) AS segments, max(start_offset) AS last_start,
     max(end_offset) FILTER (WHERE valid) AS covered_until,
     array_agg(segment_id) FILTER (WHERE class <= %(last_class)s) AS ids,
     array_agg(class) FILTER (WHERE class <= %(last_class)s) AS classes,
-    array_agg(CASE class WHEN {UNFINISHED} THEN event_timestamp_ms ELSE 0 END) FILTER (WHERE class <= %(last_class)s) AS tried
-  FROM survey_classed)"""
+    array_agg(CASE class WHEN {UNFINISHED} THEN event_timestamp_ms ELSE 0 END)
+      FILTER (WHERE class <= %(last_class)s) AS tried
+  FROM survey_classed)
+"""
 """Sizes, and the deletions that do not depend on size. A segment older than the lineage is in none
 of its epochs, so it is not selected twice.
 """
 
-_EXPIRY = f"""expiry_pieces AS NOT MATERIALIZED (
-  {_PIECES}
-  FROM (
+_EXPIRY = f"""
+expiry_pieces AS NOT MATERIALIZED (
+  {_PIECES} FROM (
     SELECT *, {_COVERED},
-      greatest(max(end_offset) FILTER (WHERE walked AND (valid OR below_log_start)) OVER earlier, %(chosen_until)s)
-        AS chosen_until
+      greatest(
+        max(end_offset) FILTER (WHERE walked AND (valid OR below_log_start)) OVER earlier,
+        %(chosen_until)s) AS chosen_until
     FROM judged {_WINDOWS}) j {_ORDER}),
 freeing AS NOT MATERIALIZED (
-  SELECT *, CASE WHEN end_offset > chosen_until
-    THEN {_PIECE_BYTES} - CASE WHEN has_piece AND chosen_until >= piece_start
-      THEN {_SHARE.format(start="piece_start", end="chosen_until")} ELSE 0 END
-    ELSE 0 END AS freed_bytes
+  SELECT *,
+    CASE
+      WHEN end_offset > chosen_until
+        THEN {_PIECE_BYTES} - CASE
+          WHEN has_piece AND chosen_until >= piece_start
+            THEN {_SHARE.format(start="piece_start", end="chosen_until")}
+          ELSE 0
+        END
+      ELSE 0
+    END AS freed_bytes
   FROM expiry_pieces {_ORDER}),
 reasoned AS NOT MATERIALIZED (
-  SELECT *, CASE
-    WHEN NOT walked THEN NULL
-    WHEN below_log_start THEN '{RetentionReason.LOG_START_OFFSET_BREACH.name}'
-    WHEN NOT valid THEN NULL
-    WHEN age_mark_ms <= {_asked("cut_off_ms")} THEN '{RetentionReason.RETENTION_TIME.name}'
-    WHEN excess_bytes > 0 AND excess_bytes >= freed_bytes THEN '{RetentionReason.RETENTION_SIZE.name}' END AS reason
+  SELECT *,
+    CASE
+      WHEN NOT walked THEN NULL
+      WHEN below_log_start THEN '{RetentionReason.LOG_START_OFFSET_BREACH.name}'
+      WHEN NOT valid THEN NULL
+      WHEN age_mark_ms <= {_asked("cut_off_ms")} THEN '{RetentionReason.RETENTION_TIME.name}'
+      WHEN excess_bytes > 0 AND excess_bytes >= freed_bytes
+        THEN '{RetentionReason.RETENTION_SIZE.name}'
+    END AS reason
   FROM (
-    SELECT *, (SELECT bytes FROM excess)
-      - coalesce(sum(freed_bytes) FILTER (WHERE walked AND valid) OVER earlier, 0) AS excess_bytes
+    SELECT *,
+      (SELECT bytes FROM excess)
+        - coalesce(sum(freed_bytes) FILTER (WHERE walked AND valid) OVER earlier, 0) AS excess_bytes
     FROM freeing {_WINDOWS}) f {_ORDER}),
 decided AS NOT MATERIALIZED (
-  SELECT *, reason IS NOT NULL AND NOT coalesce(
-    bool_or(walked AND valid AND reason IS NULL) OVER earlier, false) AS expired
+  SELECT *,
+    reason IS NOT NULL
+      AND NOT coalesce(bool_or(walked AND valid AND reason IS NULL) OVER earlier, false) AS expired
   FROM reasoned {_WINDOWS} {_ORDER}),
 expiry AS MATERIALIZED (
-  SELECT max(end_offset) FILTER (WHERE expired AND reason <> '{RetentionReason.LOG_START_OFFSET_BREACH.name}') + 1 AS moved_to,
-    count(*) AS segments, max(start_offset) AS last_start, max(end_offset) FILTER (WHERE valid) AS covered_until,
+  SELECT
+    max(end_offset) FILTER (
+      WHERE expired AND reason <> '{RetentionReason.LOG_START_OFFSET_BREACH.name}') + 1 AS moved_to,
+    count(*) AS segments, max(start_offset) AS last_start,
+    max(end_offset) FILTER (WHERE valid) AS covered_until,
     max(end_offset) FILTER (WHERE walked AND (valid OR below_log_start)) AS chosen_until,
     coalesce(sum(freed_bytes) FILTER (WHERE walked AND valid), 0)::bigint AS freed_bytes,
     coalesce(bool_or(walked AND valid AND reason IS NULL OR NOT touchable), false) AS stopped,
     array_agg(segment_id) FILTER (WHERE expired AND %(last_class)s >= {_EXPIRED_CLASS}) AS ids,
     array_agg(reason) FILTER (WHERE expired AND %(last_class)s >= {_EXPIRED_CLASS}) AS reasons
-  FROM decided)"""
+  FROM decided)
+"""
 
 _EXCESS = f"""excess AS MATERIALIZED (
   SELECT CASE WHEN {_asked("retention_bytes")} >= 0

@@ -11,8 +11,11 @@ from aquifer_core.segment import RemoteLogSegmentMetadata, SegmentRewrite
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import RowMapping
 
-METADATA_COLUMNS = """s.segment_id, s.start_offset, s.end_offset, s.broker_id, s.max_timestamp_ms, s.event_timestamp_ms,
- s.segment_size_bytes, s.state, s.leader_epochs, s.leader_epoch_offsets, s.custom_metadata, s.txn_index_empty, s.rewrite"""
+METADATA_COLUMNS = """
+s.segment_id, s.start_offset, s.end_offset, s.broker_id, s.max_timestamp_ms, s.event_timestamp_ms,
+s.segment_size_bytes, s.state, s.leader_epochs, s.leader_epoch_offsets, s.custom_metadata,
+s.txn_index_empty, s.rewrite
+"""
 """The columns that `segment_from_row` needs, from a segment table aliased `s`."""
 
 METADATA_COLUMN_NAMES = tuple(

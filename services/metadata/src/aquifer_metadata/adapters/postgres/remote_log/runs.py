@@ -33,31 +33,48 @@ _OF_PARTITION = "e.topic_id = q.topic_id AND e.partition = q.partition AND e.ref
 # since rows dominate the cost.
 RUNS: Final = DriverStatement(f"""
 SELECT q.number, p.delete_state, t.found, r.first_offset, r.last_offset, {METADATA_COLUMNS}
-FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[], %(max_bytes)s::bigint[])
+FROM unnest(
+    %(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[],
+    %(max_bytes)s::bigint[])
   WITH ORDINALITY AS q (topic_id, partition, leader_epoch, log_offset, max_bytes, number)
 LEFT JOIN LATERAL (
-  SELECT p.delete_state FROM remote_log_partition p
-  WHERE p.topic_id = q.topic_id AND p.partition = q.partition LIMIT 1) p ON true
+  SELECT p.delete_state
+  FROM remote_log_partition p
+  WHERE p.topic_id = q.topic_id AND p.partition = q.partition
+  LIMIT 1) p ON true
 LEFT JOIN LATERAL ({_FLOOR}) f ON true
 LEFT JOIN LATERAL (
-  SELECT EXISTS (
-    SELECT FROM remote_log_segment_epoch e
-    WHERE {_OF_PARTITION} AND NOT e.txn_index_empty AND e.leader_epoch = q.leader_epoch AND e.start_offset >= f.start_offset
-  ) OR EXISTS (
-    SELECT FROM remote_log_segment_epoch e
-    WHERE {_OF_PARTITION} AND NOT e.txn_index_empty AND e.leader_epoch > q.leader_epoch) AS found) t
+    SELECT
+      EXISTS (
+        SELECT FROM remote_log_segment_epoch e
+        WHERE {_OF_PARTITION}
+          AND NOT e.txn_index_empty
+          AND e.leader_epoch = q.leader_epoch
+          AND e.start_offset >= f.start_offset)
+      OR EXISTS (
+        SELECT FROM remote_log_segment_epoch e
+        WHERE {_OF_PARTITION}
+          AND NOT e.txn_index_empty
+          AND e.leader_epoch > q.leader_epoch) AS found) t
   ON f.end_offset >= q.log_offset
 LEFT JOIN LATERAL (
-  SELECT c.segment_id, c.first_offset, c.last_offset FROM (
-    SELECT e.segment_id, e.start_offset AS first_offset, e.end_offset AS last_offset,
-      sum(div(s.segment_size_bytes::numeric * (s.end_offset - greatest(q.log_offset, s.start_offset) + 1), s.end_offset - s.start_offset + 1))
-        OVER (ORDER BY e.start_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS bytes_before
+    SELECT c.segment_id, c.first_offset, c.last_offset
     FROM (
-      SELECT e.segment_id, e.start_offset, e.end_offset FROM remote_log_segment_epoch e
-      WHERE {_OF_PARTITION} AND e.leader_epoch = q.leader_epoch AND e.start_offset >= f.start_offset
-      ORDER BY e.start_offset LIMIT {MAX_RUN_SEGMENTS}) e
-    JOIN remote_log_segment s ON s.segment_id = e.segment_id) c
-  WHERE coalesce(c.bytes_before, -1) < q.max_bytes) r ON f.end_offset >= q.log_offset
+      SELECT e.segment_id, e.start_offset AS first_offset, e.end_offset AS last_offset,
+        sum(div(
+          s.segment_size_bytes::numeric * (s.end_offset - greatest(q.log_offset, s.start_offset) + 1),
+          s.end_offset - s.start_offset + 1
+        )) OVER (ORDER BY e.start_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS bytes_before
+      FROM (
+        SELECT e.segment_id, e.start_offset, e.end_offset
+        FROM remote_log_segment_epoch e
+        WHERE {_OF_PARTITION}
+          AND e.leader_epoch = q.leader_epoch
+          AND e.start_offset >= f.start_offset
+        ORDER BY e.start_offset LIMIT {MAX_RUN_SEGMENTS}) e
+      JOIN remote_log_segment s ON s.segment_id = e.segment_id) c
+    WHERE coalesce(c.bytes_before, -1) < q.max_bytes) r
+  ON f.end_offset >= q.log_offset
 LEFT JOIN remote_log_segment s ON s.segment_id = r.segment_id
 ORDER BY q.number, r.first_offset
 """)

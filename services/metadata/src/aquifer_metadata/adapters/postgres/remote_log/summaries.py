@@ -19,27 +19,37 @@ _NO_VERSION: Final = -1
 # Segments are counted only if the version has changed, so an unchanged partition costs one primary
 # key lookup.
 SUMMARIES: Final = DriverStatement(f"""
-SELECT coalesce(p.version, 0), CASE WHEN p.delete_state IS DISTINCT FROM {_FORGOTTEN} THEN p.earliest_log_offset END, s.segments, s.unfinished, s.oldest_ms, s.highest_end,
-  e.epochs, e.highest, coalesce(s.generation, 0)
+SELECT coalesce(p.version, 0),
+  CASE WHEN p.delete_state IS DISTINCT FROM {_FORGOTTEN} THEN p.earliest_log_offset END,
+  s.segments, s.unfinished, s.oldest_ms, s.highest_end, e.epochs, e.highest,
+  coalesce(s.generation, 0)
 FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(known)s::bigint[])
   WITH ORDINALITY AS q (topic_id, partition, known, number)
 LEFT JOIN LATERAL (
-  SELECT p.version, p.earliest_log_offset, p.delete_state FROM remote_log_partition p
-  WHERE p.topic_id = q.topic_id AND p.partition = q.partition LIMIT 1) p ON true
+  SELECT p.version, p.earliest_log_offset, p.delete_state
+  FROM remote_log_partition p
+  WHERE p.topic_id = q.topic_id AND p.partition = q.partition
+  LIMIT 1) p ON true
 LEFT JOIN LATERAL (
-  SELECT count(*) AS segments, count(*) FILTER (WHERE s.state <> {_FINISHED}) AS unfinished,
-    min(CASE WHEN s.max_timestamp_ms >= 0 THEN s.max_timestamp_ms ELSE s.event_timestamp_ms END) AS oldest_ms,
+  SELECT count(*) AS segments,
+    count(*) FILTER (WHERE s.state <> {_FINISHED}) AS unfinished,
+    min(CASE WHEN s.max_timestamp_ms >= 0 THEN s.max_timestamp_ms ELSE s.event_timestamp_ms END)
+      AS oldest_ms,
     max(s.end_offset) AS highest_end,
     max((s.rewrite ->> 'generation')::bigint) FILTER (WHERE s.state = {_FINISHED}) AS generation
   FROM remote_log_segment s
-  WHERE s.topic_id = q.topic_id AND s.partition = q.partition
-    AND p.version <> q.known AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}) s ON true
+  WHERE s.topic_id = q.topic_id
+    AND s.partition = q.partition
+    AND p.version <> q.known
+    AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}) s ON true
 LEFT JOIN LATERAL (
   SELECT array_agg(e.leader_epoch ORDER BY e.leader_epoch) AS epochs,
     array_agg(e.highest_offset ORDER BY e.leader_epoch) AS highest
   FROM remote_log_epoch e
-  WHERE e.topic_id = q.topic_id AND e.partition = q.partition
-    AND p.version <> q.known AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}) e ON true
+  WHERE e.topic_id = q.topic_id
+    AND e.partition = q.partition
+    AND p.version <> q.known
+    AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}) e ON true
 ORDER BY q.number
 """)
 

@@ -29,7 +29,9 @@ ON CONFLICT DO NOTHING
 """)
 
 _SIZE: Final = text(f"""
-SELECT sum({PAUSE_OVERHEAD_BYTES} + octet_length(topic) + octet_length(paused_by) + octet_length(reason)) FROM task_pause
+SELECT sum(
+  {PAUSE_OVERHEAD_BYTES} + octet_length(topic) + octet_length(paused_by) + octet_length(reason))
+FROM task_pause
 """)
 
 _RESUME: Final = text(f"""

@@ -16,30 +16,39 @@ RETURNING p.version, p.delete_state, p.highest_leader_epoch, p.earliest_log_offs
 
 ADD = text("""
 WITH added AS (
-  INSERT INTO remote_log_segment (segment_id, topic_id, partition, start_offset, end_offset, broker_id,
-    max_timestamp_ms, event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,
-    custom_metadata, txn_index_empty, writer_leader_epoch, version, created_at_ms, updated_at_ms, rewrite)
+  INSERT INTO remote_log_segment (
+    segment_id, topic_id, partition, start_offset, end_offset, broker_id, max_timestamp_ms,
+    event_timestamp_ms, segment_size_bytes, state, leader_epochs, leader_epoch_offsets,
+    custom_metadata, txn_index_empty, writer_leader_epoch, version, created_at_ms, updated_at_ms,
+    rewrite)
   SELECT :segment_id, :topic_id, :partition, :start_offset, :end_offset, :broker_id,
     :max_timestamp_ms, :event_timestamp_ms, :segment_size_bytes, :state, CAST(:epochs AS int[]),
-    CAST(:epoch_starts AS bigint[]), CAST(:custom_metadata AS bytea), :txn_index_empty, CAST(:writer_leader_epoch AS int),
-    :version, :now_ms, :now_ms, CAST(:rewrite AS jsonb)
+    CAST(:epoch_starts AS bigint[]), CAST(:custom_metadata AS bytea), :txn_index_empty,
+    CAST(:writer_leader_epoch AS int), :version, :now_ms, :now_ms, CAST(:rewrite AS jsonb)
   WHERE NOT EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = :segment_id)
   ON CONFLICT (segment_id) DO NOTHING
   RETURNING segment_id, (rewrite ->> 'generation')::bigint AS generation),
 allotted AS (
-  UPDATE remote_log_partition p SET generation = added.generation FROM added
+  UPDATE remote_log_partition p
+  SET generation = added.generation
+  FROM added
   WHERE p.topic_id = :topic_id AND p.partition = :partition AND p.generation < added.generation),
 epochs AS (
-  INSERT INTO remote_log_segment_epoch (topic_id, partition, leader_epoch, start_offset, segment_id, end_offset,
-    txn_index_empty, referenced)
-  SELECT :topic_id, :partition, r.leader_epoch, r.start_offset, added.segment_id, r.end_offset, :txn_index_empty, false
-  FROM added, unnest(CAST(:epochs AS int[]), CAST(:epoch_starts AS bigint[]), CAST(:epoch_ends AS bigint[]))
-    AS r (leader_epoch, start_offset, end_offset)),
+  INSERT INTO remote_log_segment_epoch (
+    topic_id, partition, leader_epoch, start_offset, segment_id, end_offset, txn_index_empty,
+    referenced)
+  SELECT :topic_id, :partition, r.leader_epoch, r.start_offset, added.segment_id, r.end_offset,
+    :txn_index_empty, false
+  FROM added,
+    unnest(CAST(:epochs AS int[]), CAST(:epoch_starts AS bigint[]), CAST(:epoch_ends AS bigint[]))
+      AS r (leader_epoch, start_offset, end_offset)),
 logged AS (
-  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
-    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id)
-  SELECT :topic_id, :partition, :version, :now_ms, added.segment_id, NULL, :state, :broker_id, :event_timestamp_ms,
-    CAST(:custom_metadata AS bytea), CAST(:writer_leader_epoch AS int), :reason, :trace_id
+  INSERT INTO remote_log_segment_event (
+    topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, broker_id,
+    event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id)
+  SELECT :topic_id, :partition, :version, :now_ms, added.segment_id, NULL, :state, :broker_id,
+    :event_timestamp_ms, CAST(:custom_metadata AS bytea), CAST(:writer_leader_epoch AS int),
+    :reason, :trace_id
   FROM added)
 SELECT count(*) FROM added
 """)
@@ -68,13 +77,21 @@ def _logged(gone_segment: str) -> str:
 
     It sees the segments as they were before the statement.
     """
-    return f"""logged AS (
-  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
-    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment)
-  SELECT topic_id, partition, {_VERSION}, :now_ms, segment_id, state, :state,
-    {_BROKER}, :event_timestamp_ms, custom_metadata, CAST(:writer_leader_epoch AS int), :reason, :trace_id, {gone_segment}
-  FROM remote_log_segment s WHERE {_CHOSEN} ORDER BY 3)
-UPDATE remote_log_partition SET version = :last_version WHERE {_OWN}"""
+    return f"""
+        logged AS (
+          INSERT INTO remote_log_segment_event (
+            topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state, broker_id,
+            event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment)
+          SELECT topic_id, partition, {_VERSION}, :now_ms, segment_id, state, :state, {_BROKER},
+            :event_timestamp_ms, custom_metadata, CAST(:writer_leader_epoch AS int), :reason,
+            :trace_id, {gone_segment}
+          FROM remote_log_segment s
+          WHERE {_CHOSEN}
+          ORDER BY 3)
+        UPDATE remote_log_partition
+        SET version = :last_version
+        WHERE {_OWN}
+    """
 
 
 FIND_ALL = text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE {_CHOSEN}")
@@ -129,7 +146,9 @@ FROM removed
 """)
 
 DELETED_BEFORE = text("""
-SELECT delete_event_timestamp_ms IS NOT NULL FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition
+SELECT delete_event_timestamp_ms IS NOT NULL
+FROM remote_log_partition
+WHERE topic_id = :topic_id AND partition = :partition
 """)
 
 TOPIC_EXISTS = text(f"SELECT EXISTS (SELECT FROM {HOSTED} t WHERE topic_id = :topic_id)")

@@ -65,11 +65,19 @@ _SOME_DELETED: Final = text(f"{_DELETED} LIMIT {_PARTITIONS_AT_ONCE}")
 _STILL_DELETED: Final = text(f"{_DELETED} AND {_IS_NAMED}")
 # Apache Kafka records no deletion. Its topic is gone if every broker of its cluster reports, and none names it.
 _ABSENT: Final = f"""
-SELECT topic_id FROM kafka_topic x
+SELECT topic_id
+FROM kafka_topic x
 WHERE restored_from IS NULL
-  AND cluster_id IN (SELECT cluster_id FROM kafka_broker GROUP BY 1 HAVING min(reported_at) > now() - interval '5 minutes')
-  AND NOT ({_HAS_REMAINS} OR EXISTS (
-    SELECT FROM remote_log_segment_event WHERE topic_id = x.topic_id AND timestamp_ms >= :before_ms))
+  AND cluster_id IN (
+    SELECT cluster_id
+    FROM kafka_broker
+    GROUP BY 1
+    HAVING min(reported_at) > now() - interval '5 minutes')
+  AND NOT (
+    {_HAS_REMAINS}
+    OR EXISTS (
+      SELECT FROM remote_log_segment_event
+      WHERE topic_id = x.topic_id AND timestamp_ms >= :before_ms))
 """
 _SOME_ABSENT: Final = text(f"{_ABSENT} ORDER BY topic_id LIMIT 10000")
 _STILL_ABSENT: Final = text(f"{_ABSENT} AND {_IS_NAMED}")

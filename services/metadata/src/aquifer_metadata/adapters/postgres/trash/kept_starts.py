@@ -38,18 +38,29 @@ def uncompacted_for_ms(configs: str, segments: str) -> str:
 
 
 _LIST: Final = f"""
-SELECT p.*, (
-    SELECT greatest(start_offset, (rewrite ->> 'deleted_below')::bigint) FROM remote_log_segment x
-    WHERE {_OWN} AND {_IS_IN_PLACE} ORDER BY start_offset LIMIT 1) AS stored_offset,
-  (SELECT min(start_offset) FROM remote_log_segment x
-    WHERE {_OWN} AND {_IS_MOVING} AND x.start_offset < p.confirmed_offset) AS deleting_offset,
-  (SELECT coalesce(max(highest_offset) + 1, 0) FROM remote_log_epoch x WHERE {_OWN}) AS tiered_offset,
-  (SELECT coalesce(sum(segment_size_bytes * least(1, (p.confirmed_offset - x.start_offset) / (end_offset - x.start_offset + 1.0))), 0)::bigint
-    FROM remote_log_segment x WHERE {_OWN} AND state = {_FINISHED} AND x.start_offset < p.confirmed_offset) AS size_bytes,
+SELECT p.*,
+  (SELECT greatest(start_offset, (rewrite ->> 'deleted_below')::bigint)
+   FROM remote_log_segment x
+   WHERE {_OWN} AND {_IS_IN_PLACE}
+   ORDER BY start_offset LIMIT 1) AS stored_offset,
+  (SELECT min(start_offset)
+   FROM remote_log_segment x
+   WHERE {_OWN} AND {_IS_MOVING} AND x.start_offset < p.confirmed_offset) AS deleting_offset,
+  (SELECT coalesce(max(highest_offset) + 1, 0)
+   FROM remote_log_epoch x
+   WHERE {_OWN}) AS tiered_offset,
+  (SELECT coalesce(
+     sum(segment_size_bytes
+         * least(1, (p.confirmed_offset - x.start_offset) / (end_offset - x.start_offset + 1.0))),
+     0)::bigint
+   FROM remote_log_segment x
+   WHERE {_OWN} AND state = {_FINISHED} AND x.start_offset < p.confirmed_offset) AS size_bytes,
   {uncompacted_for_ms("p.configs", f"{_OWN} AND state = {_FINISHED}")} AS uncompacted_for_ms
 FROM (
-  SELECT {fates.FATE_COLUMNS} FROM (SELECT topic_id, partition FROM remote_log_partition WHERE {{chosen}}) q {fates.FATE_JOINS}
-  WHERE (topic_id, partition) > (:topic_id, :partition) AND (:name <> '' OR {fates.CONFIRMED} > 0 OR k.steps IS NOT NULL)
+  SELECT {fates.FATE_COLUMNS}
+  FROM (SELECT topic_id, partition FROM remote_log_partition WHERE {{chosen}}) q {fates.FATE_JOINS}
+  WHERE (topic_id, partition) > (:topic_id, :partition)
+    AND (:name <> '' OR {fates.CONFIRMED} > 0 OR k.steps IS NOT NULL)
   ORDER BY topic_id, partition LIMIT {_PAGE}) p
 ORDER BY topic_id, partition
 """

@@ -40,21 +40,47 @@ _WAS_READABLE: Final = f"(state = {State.COPY_SEGMENT_FINISHED:d} OR {_IS_DELETI
 # Apache Kafka deletes a topic one partition at a time, so the first deletion stands for all its older segments.
 _ARRIVALS: Final = text(f"""
 WITH dropped AS (
-  SELECT topic_id, max(timestamp_ms) AS at_ms FROM remote_log_segment_event
-  WHERE sequence > (SELECT max(sequence) - 100000 FROM remote_log_segment_event) AND timestamp_ms <= :until_ms
-    AND reason IN ('{trash.KAFKA_TOPIC_DELETED}', '{trash.KAFKA_TIERING_DISABLED}') GROUP BY 1)
-SELECT topic_id, count(*) FROM (
-  SELECT segment_id FROM remote_log_segment WHERE {_IS_DELETING} AND updated_at_ms <= :until_ms
-  UNION SELECT segment_id FROM remote_log_segment JOIN dropped USING (topic_id) WHERE {_WAS_READABLE} AND created_at_ms <= at_ms
-  UNION SELECT segment_id FROM remote_log_segment JOIN remote_log_partition USING (topic_id, partition)
-    WHERE {_WAS_READABLE} AND (delete_state = 0 OR delete_state = 1) AND topic_id IN (SELECT topic_id FROM {HOSTED} t)) leaving
-JOIN remote_log_segment USING (segment_id) JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN {HOSTED} t USING (topic_id)
-WHERE :name IN (p.topic, '') AND broker_id <> {REPLACED_BROKER_ID} AND CASE WHEN t.name IS NULL THEN delete_state IS NULL
-  ELSE delete_state IS NOT NULL OR start_offset < earliest_log_offset AND NOT :for_restore END GROUP BY 1
+  SELECT topic_id, max(timestamp_ms) AS at_ms
+  FROM remote_log_segment_event
+  WHERE sequence > (SELECT max(sequence) - 100000 FROM remote_log_segment_event)
+    AND timestamp_ms <= :until_ms
+    AND reason IN ('{trash.KAFKA_TOPIC_DELETED}', '{trash.KAFKA_TIERING_DISABLED}')
+  GROUP BY 1)
+SELECT topic_id, count(*)
+FROM (
+  SELECT segment_id
+  FROM remote_log_segment
+  WHERE {_IS_DELETING} AND updated_at_ms <= :until_ms
+  UNION
+  SELECT segment_id
+  FROM remote_log_segment
+  JOIN dropped USING (topic_id)
+  WHERE {_WAS_READABLE} AND created_at_ms <= at_ms
+  UNION
+  SELECT segment_id
+  FROM remote_log_segment
+  JOIN remote_log_partition USING (topic_id, partition)
+  WHERE {_WAS_READABLE}
+    AND (delete_state = 0 OR delete_state = 1)
+    AND topic_id IN (SELECT topic_id FROM {HOSTED} t)) leaving
+JOIN remote_log_segment USING (segment_id)
+JOIN remote_log_partition p USING (topic_id, partition)
+LEFT JOIN {HOSTED} t USING (topic_id)
+WHERE :name IN (p.topic, '')
+  AND broker_id <> {REPLACED_BROKER_ID}
+  AND CASE
+    WHEN t.name IS NULL THEN delete_state IS NULL
+    ELSE delete_state IS NOT NULL OR start_offset < earliest_log_offset AND NOT :for_restore
+  END
+GROUP BY 1
 """)
 _LIST: Final = text(f"""
-SELECT topic_id, new_name, request, updated_ms + {_LEASE_MS} < {DATABASE_NOW_MS} AS is_stale FROM trash_request
-WHERE (topic_id, new_name) > (:topic_id, :new_name) AND :name IN (topic, '') AND (is_open OR :with_finished) ORDER BY 1, 2 LIMIT {_PAGE}
+SELECT topic_id, new_name, request, updated_ms + {_LEASE_MS} < {DATABASE_NOW_MS} AS is_stale
+FROM trash_request
+WHERE (topic_id, new_name) > (:topic_id, :new_name)
+  AND :name IN (topic, '')
+  AND (is_open OR :with_finished)
+ORDER BY 1, 2 LIMIT {_PAGE}
 """)
 _OF_TOPIC: Final = "SELECT request FROM trash_request WHERE topic_id = :topic_id"
 _READ: Final = text(f"{_OF_TOPIC} AND new_name = :new_name FOR UPDATE")
@@ -70,7 +96,9 @@ ON CONFLICT (topic_id, new_name) DO UPDATE SET (topic, request, is_open, updated
 # Only its row hides an unfinished topic from read replicas. `Fates` needs a row for as long as what
 # it has taken would have been kept.
 _PRUNE: Final = text(f"""
-DELETE FROM trash_request WHERE NOT is_open AND updated_ms < {DATABASE_NOW_MS} - greatest({trash.DEFAULT_GRACE_MS}, CAST(:grace_ms AS bigint))
+DELETE FROM trash_request
+WHERE NOT is_open
+  AND updated_ms < {DATABASE_NOW_MS} - greatest({trash.DEFAULT_GRACE_MS}, CAST(:grace_ms AS bigint))
   AND NOT EXISTS (SELECT FROM remote_log_segment WHERE topic_id = unserved_id)
 """)
 _ACCEPTED: Final = text(

@@ -58,24 +58,43 @@ SELECT coalesce((SELECT cluster_id FROM kafka_topic WHERE topic_id = :source), (
 # A topic that has been served is never used again, because that could move its log start.
 _FOR_KAFKA: Final = text("""
 WITH known AS (
-  SELECT topic_id FROM kafka_topic k WHERE restored_from = :source AND restored_name = :name
-    AND (topic_id IN (SELECT unserved_id FROM trash_request) OR NOT EXISTS (SELECT FROM remote_log_partition WHERE topic_id = k.topic_id))),
+  SELECT topic_id
+  FROM kafka_topic k
+  WHERE restored_from = :source
+    AND restored_name = :name
+    AND (
+      topic_id IN (SELECT unserved_id FROM trash_request)
+      OR NOT EXISTS (SELECT FROM remote_log_partition WHERE topic_id = k.topic_id))),
 added AS (
   INSERT INTO kafka_topic (topic_id, cluster_id, restored_from, restored_name)
-  SELECT :topic_id, :cluster_id, :source, :name WHERE NOT EXISTS (SELECT FROM known) RETURNING topic_id)
-SELECT topic_id FROM known UNION ALL SELECT topic_id FROM added
+  SELECT :topic_id, :cluster_id, :source, :name
+  WHERE NOT EXISTS (SELECT FROM known)
+  RETURNING topic_id)
+SELECT topic_id FROM known
+UNION ALL
+SELECT topic_id FROM added
 """)
 _FOR_NODES: Final = text(f"""
 WITH known AS (
-  UPDATE deleted_topic SET kept_until_ms = greatest(kept_until_ms, {DATABASE_NOW_MS} + :grace_ms),
-    partitions = CASE WHEN jsonb_array_length(partitions) < :count THEN CAST(:partitions AS jsonb) ELSE partitions END
-  WHERE restored_from = :source AND name = :name RETURNING topic_id),
+  UPDATE deleted_topic
+  SET kept_until_ms = greatest(kept_until_ms, {DATABASE_NOW_MS} + :grace_ms),
+    partitions = CASE
+      WHEN jsonb_array_length(partitions) < :count THEN CAST(:partitions AS jsonb)
+      ELSE partitions
+    END
+  WHERE restored_from = :source AND name = :name
+  RETURNING topic_id),
 added AS (
-  INSERT INTO deleted_topic (topic_id, name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms, restored_from)
-  SELECT :topic_id, :name, CAST(:configs AS jsonb), CAST(:partitions AS jsonb), '[]', '[]', {DATABASE_NOW_MS},
-    {DATABASE_NOW_MS} + :grace_ms, :source
-  WHERE NOT EXISTS (SELECT FROM known) RETURNING topic_id)
-SELECT topic_id FROM known UNION ALL SELECT topic_id FROM added
+  INSERT INTO deleted_topic (
+    topic_id, name, configs, partitions, group_offsets, share_states, deleted_ms, kept_until_ms,
+    restored_from)
+  SELECT :topic_id, :name, CAST(:configs AS jsonb), CAST(:partitions AS jsonb), '[]', '[]',
+    {DATABASE_NOW_MS}, {DATABASE_NOW_MS} + :grace_ms, :source
+  WHERE NOT EXISTS (SELECT FROM known)
+  RETURNING topic_id)
+SELECT topic_id FROM known
+UNION ALL
+SELECT topic_id FROM added
 """)
 IS_RESERVED: Final = text("""
 SELECT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)

@@ -48,23 +48,37 @@ from aquifer_metadata.domain.topic_names import collision_name
 _UNPACK: Final = text("""
 WITH bounds AS (
   INSERT INTO partition_bounds
-  SELECT b.* FROM deleted_topic d, jsonb_array_elements(partitions) p, jsonb_populate_record(NULL::partition_bounds, nullif(p -> 'bounds', 'null')) b
-  WHERE d.topic_id = :topic_id AND b.topic_id IS NOT NULL ON CONFLICT DO NOTHING)
-UPDATE deleted_topic SET partitions = '[]' WHERE topic_id = :topic_id
+  SELECT b.*
+  FROM deleted_topic d,
+    jsonb_array_elements(partitions) p,
+    jsonb_populate_record(NULL::partition_bounds, nullif(p -> 'bounds', 'null')) b
+  WHERE d.topic_id = :topic_id AND b.topic_id IS NOT NULL
+  ON CONFLICT DO NOTHING)
+UPDATE deleted_topic
+SET partitions = '[]'
+WHERE topic_id = :topic_id
 """)
 # The retention of the offsets starts anew, since their groups could not commit meanwhile.
 _TAKE_BACK: Final = text("""
-WITH taken AS (DELETE FROM deleted_topic WHERE topic_id = :topic_id RETURNING group_offsets, share_states),
+WITH taken AS (
+  DELETE FROM deleted_topic
+  WHERE topic_id = :topic_id
+  RETURNING group_offsets, share_states),
 shares AS (
   INSERT INTO share_state (group_id, topic_id, partition, start_offset, ranges)
-  SELECT group_id, topic_id, partition, start_offset, ranges FROM taken, jsonb_populate_recordset(NULL::share_state, share_states)
+  SELECT group_id, topic_id, partition, start_offset, ranges
+  FROM taken, jsonb_populate_recordset(NULL::share_state, share_states)
   ON CONFLICT DO NOTHING)
-INSERT INTO group_offset AS o (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id)
-SELECT group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id
+INSERT INTO group_offset AS o (
+  group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms,
+  topic_id)
+SELECT group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms,
+  retention_ms, topic_id
 FROM taken, jsonb_populate_recordset(NULL::group_offset, group_offsets)
-ON CONFLICT (group_id, topic, partition) DO UPDATE
-SET ("offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id)
-  = (excluded."offset", excluded.leader_epoch, excluded.metadata, excluded.commit_timestamp_ms, excluded.retention_ms, excluded.topic_id)
+ON CONFLICT (group_id, topic, partition) DO UPDATE SET
+  ("offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id)
+  = (excluded."offset", excluded.leader_epoch, excluded.metadata, excluded.commit_timestamp_ms,
+     excluded.retention_ms, excluded.topic_id)
 WHERE o.topic_id <> :topic_id
 """)
 

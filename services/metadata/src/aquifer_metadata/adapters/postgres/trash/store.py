@@ -56,39 +56,78 @@ _OWN: Final = "x.topic_id = q.topic_id AND x.partition = q.partition"
 _SEGMENTS: Final = text(f"""
 SELECT c.cluster_id, {FATE_COLUMNS}, e.reason, g.start_offset AS first_offset, g.end_offset,
   coalesce({IS_FAILED_COPY}, false) AS is_failed_copy,
-  t.topic_id IS NULL AND p.delete_state IS NOT NULL
+  t.topic_id IS NULL
+    AND p.delete_state IS NOT NULL
     AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = q.topic_id)
     AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = q.topic_id) AS is_released,
-  {uncompacted_for_ms("t.configs", f"{_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)")} AS uncompacted_for_ms
-FROM cluster c CROSS JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:segment_ids AS uuid[]))
+  {uncompacted_for_ms("t.configs", f"{_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)")}
+    AS uncompacted_for_ms
+FROM cluster c
+CROSS JOIN unnest(
+    CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:segment_ids AS uuid[]))
   WITH ORDINALITY AS q (topic_id, partition, segment_id, place)
 {FATE_JOINS}
 LEFT JOIN remote_log_segment g ON g.segment_id = q.segment_id
 LEFT JOIN LATERAL (
-  SELECT reason, from_state FROM remote_log_segment_event
-  WHERE segment_id = q.segment_id AND to_state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} ORDER BY sequence LIMIT 1) e ON true
+  SELECT reason, from_state
+  FROM remote_log_segment_event
+  WHERE segment_id = q.segment_id AND to_state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d}
+  ORDER BY sequence LIMIT 1) e ON true
 ORDER BY place
 """)
 # A log that was given up is offline at first, and then resumes after its tiered records.
 _MISSING: Final = """
-SELECT coalesce(sum(greatest(0, b.end_offset - greatest(b.start_offset, CASE
-  WHEN p.offline_replicas @> p.replicas THEN (SELECT max(highest_offset) + 1 FROM remote_log_epoch x WHERE (x.topic_id, x.partition) = (p.topic_id, p.partition))
-  WHEN (p.resumed_at -> 0 ->> 0)::int > b.leader_epoch THEN (p.resumed_at -> 0 ->> 1)::bigint ELSE b.end_offset END))), 0)::bigint
-FROM topic_partition p JOIN partition_bounds b USING (topic_id, partition)
-WHERE topic_id = d.topic_id AND NOT EXISTS (SELECT FROM coordinated_log WHERE topic_id = d.topic_id)"""
+SELECT coalesce(
+  sum(greatest(
+    0,
+    b.end_offset - greatest(
+      b.start_offset,
+      CASE
+        WHEN p.offline_replicas @> p.replicas THEN (
+          SELECT max(highest_offset) + 1
+          FROM remote_log_epoch x
+          WHERE (x.topic_id, x.partition) = (p.topic_id, p.partition))
+        WHEN (p.resumed_at -> 0 ->> 0)::int > b.leader_epoch THEN (p.resumed_at -> 0 ->> 1)::bigint
+        ELSE b.end_offset
+      END))),
+  0)::bigint
+FROM topic_partition p
+JOIN partition_bounds b USING (topic_id, partition)
+WHERE topic_id = d.topic_id AND NOT EXISTS (SELECT FROM coordinated_log WHERE topic_id = d.topic_id)
+"""
 _TOPICS: Final = text(f"""
-SELECT topic_id, restored_from, name, jsonb_array_length(partitions) + (SELECT count(*) FROM topic_partition p WHERE p.topic_id = d.topic_id) AS partitions,
-  CASE WHEN :with_sizes THEN (SELECT count(DISTINCT each ->> 'group_id') FROM jsonb_array_elements(group_offsets) each) ELSE 0 END AS groups,
-  deleted_ms, kept_until_ms, {SAVED_ON} AS saved_on, sizes.*, ({_MISSING}) AS missing_offsets, CASE WHEN :with_sizes THEN (
-    SELECT coalesce(sum(greatest(0, greatest(b.end_offset, l.end_offset) - greatest(b.start_offset, l.log_start_offset))), 0)::bigint
-    FROM (SELECT * FROM coordinated_log WHERE topic_id = d.topic_id) l FULL JOIN (
-      SELECT * FROM partition_bounds WHERE topic_id = d.topic_id UNION ALL
-      SELECT (jsonb_populate_record(NULL::partition_bounds, p -> 'bounds')).* FROM jsonb_array_elements(partitions) p
-      WHERE jsonb_typeof(p -> 'bounds') = 'object') b USING (partition)) ELSE 0 END AS offsets
-FROM deleted_topic d, LATERAL (
-  SELECT count(*) AS segments, coalesce(sum(segment_size_bytes), 0)::bigint AS size_bytes FROM remote_log_segment s
-  WHERE :with_sizes AND s.topic_id = d.topic_id AND state = {_FINISHED}) sizes
-WHERE topic_id > :after AND :name IN (name, '') AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id)
+SELECT topic_id, restored_from, name,
+  jsonb_array_length(partitions)
+    + (SELECT count(*) FROM topic_partition p WHERE p.topic_id = d.topic_id) AS partitions,
+  CASE
+    WHEN :with_sizes THEN (
+      SELECT count(DISTINCT each ->> 'group_id') FROM jsonb_array_elements(group_offsets) each)
+    ELSE 0
+  END AS groups,
+  deleted_ms, kept_until_ms, {SAVED_ON} AS saved_on, sizes.*, ({_MISSING}) AS missing_offsets,
+  CASE
+    WHEN :with_sizes THEN (
+      SELECT coalesce(
+        sum(greatest(
+          0, greatest(b.end_offset, l.end_offset) - greatest(b.start_offset, l.log_start_offset))),
+        0)::bigint
+      FROM (SELECT * FROM coordinated_log WHERE topic_id = d.topic_id) l
+      FULL JOIN (
+        SELECT * FROM partition_bounds WHERE topic_id = d.topic_id
+        UNION ALL
+        SELECT (jsonb_populate_record(NULL::partition_bounds, p -> 'bounds')).*
+        FROM jsonb_array_elements(partitions) p
+        WHERE jsonb_typeof(p -> 'bounds') = 'object') b USING (partition))
+    ELSE 0
+  END AS offsets
+FROM deleted_topic d,
+  LATERAL (
+    SELECT count(*) AS segments, coalesce(sum(segment_size_bytes), 0)::bigint AS size_bytes
+    FROM remote_log_segment s
+    WHERE :with_sizes AND s.topic_id = d.topic_id AND state = {_FINISHED}) sizes
+WHERE topic_id > :after
+  AND :name IN (name, '')
+  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id)
 ORDER BY topic_id LIMIT {_PAGE}
 """)
 _FATES: Final = text("""
@@ -106,12 +145,18 @@ SELECT topic_id FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:times AS bigint[])
 JOIN deleted_topic USING (topic_id) WHERE deleted_ms = coalesce(at_ms, deleted_ms)
 """
 _RELEASE: Final = f"""
-DELETE FROM deleted_topic d WHERE topic_id IN ({{chosen}})
-RETURNING topic_id, name, restored_from, jsonb_array_length(partitions) AS partitions, configs ? '{REMOTE_STORAGE_ENABLE}' AS is_tiered,
-  EXISTS (SELECT FROM topic WHERE topic_id = d.topic_id) AS is_live, EXISTS (SELECT FROM remote_log_partition WHERE topic_id = d.topic_id) AS is_remote
+DELETE FROM deleted_topic d
+WHERE topic_id IN ({{chosen}})
+RETURNING topic_id, name, restored_from, jsonb_array_length(partitions) AS partitions,
+  configs ? '{REMOTE_STORAGE_ENABLE}' AS is_tiered,
+  EXISTS (SELECT FROM topic WHERE topic_id = d.topic_id) AS is_live,
+  EXISTS (SELECT FROM remote_log_partition WHERE topic_id = d.topic_id) AS is_remote
 """
 _SAVED: Final = text(f"""
-SELECT topic_id FROM deleted_topic WHERE NOT ({IS_HIDDEN}) AND restored_from IS NULL AND NOT {DELETION_SUSPENDED} ORDER BY topic_id
+SELECT topic_id
+FROM deleted_topic
+WHERE NOT ({IS_HIDDEN}) AND restored_from IS NULL AND NOT {DELETION_SUSPENDED}
+ORDER BY topic_id
 """)
 _UNCOMPACTED: Final = text(
     f"""SELECT {uncompacted_for_ms("CAST(:configs AS jsonb)", f"topic_id = :topic_id AND state = {_FINISHED}")}"""

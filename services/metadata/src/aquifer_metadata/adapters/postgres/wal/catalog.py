@@ -78,8 +78,14 @@ ORDER BY p.topic, p.partition
 """)
 # One statement, so the leader epoch is not older than the floor.
 _FLOOR_AND_LEADER_EPOCH: Final = text(f"""
-SELECT wal_floor, leader_epoch FROM cluster, topic_partition tp JOIN {HOSTED} t USING (topic_id)
-WHERE topic_id = :topic_id AND partition = :partition AND NOT {KEEPS_WAL_FILES} AND NOT {DELETION_SUSPENDED} AND NOT {_HAS_OPEN_LOSS}
+SELECT wal_floor, leader_epoch
+FROM cluster, topic_partition tp
+JOIN {HOSTED} t USING (topic_id)
+WHERE topic_id = :topic_id
+  AND partition = :partition
+  AND NOT {KEEPS_WAL_FILES}
+  AND NOT {DELETION_SUSPENDED}
+  AND NOT {_HAS_OPEN_LOSS}
 """)
 _RELEASE: Final = text("""
 DELETE FROM wal_pin WHERE topic_id = :topic_id AND partition = :partition AND epoch <= :floor

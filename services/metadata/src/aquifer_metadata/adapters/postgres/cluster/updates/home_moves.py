@@ -50,10 +50,16 @@ ORDER BY topic_id
 # This is what `Rehoming.moved` and `Routing.coordinated` do to a plain partition, if they change it.
 _REPLICAS: Final = f"CASE WHEN home = {NO_LEADER} THEN replicas ELSE ARRAY[home] END"
 _MOVE: Final = DriverStatement(f"""
-UPDATE topic_partition p SET leader = home, replicas = {_REPLICAS}, isr = {_REPLICAS},
-  leader_epoch = leader_epoch + 1, partition_epoch = partition_epoch + 1
-FROM unnest(CAST(%(topic_ids)b AS uuid[]), CAST(%(numbers)b AS int[]), CAST(%(homes)b AS int[])) m (topic_id, partition, home)
-WHERE (p.topic_id, p.partition) = (m.topic_id, m.partition) RETURNING NULL
+UPDATE topic_partition p
+SET leader = home,
+  replicas = {_REPLICAS},
+  isr = {_REPLICAS},
+  leader_epoch = leader_epoch + 1,
+  partition_epoch = partition_epoch + 1
+FROM unnest(CAST(%(topic_ids)b AS uuid[]), CAST(%(numbers)b AS int[]), CAST(%(homes)b AS int[]))
+  m (topic_id, partition, home)
+WHERE (p.topic_id, p.partition) = (m.topic_id, m.partition)
+RETURNING NULL
 """)
 
 

@@ -28,20 +28,32 @@ _DIGEST: Final = f"concat(count(*), '/', sum(hashint8extended({_WRITER}, 0)))"
 # Transaction ids repeat only in another run of the server.
 _SUMMARY: Final = text(f"""
 SELECT concat({SERVER_RUN}, (SELECT cluster_id FROM cluster)),
-  concat_ws(' ', (SELECT {_DIGEST} FROM topic), (SELECT {_DIGEST} FROM deleted_topic), (SELECT {_DIGEST} FROM topic_partition),
+  concat_ws(
+    ' ',
+    (SELECT {_DIGEST} FROM topic),
+    (SELECT {_DIGEST} FROM deleted_topic),
+    (SELECT {_DIGEST} FROM topic_partition),
     (SELECT {_DIGEST} FROM offset_gap))
 """)
 
 
 def _stamps(table: str, key: str) -> TextClause:
     return text(f"""
-SELECT topic_id, place, concat({_WRITER}, ' ', (SELECT {_DIGEST} FROM offset_gap g WHERE g.topic_id = t.topic_id)),
-  coalesce(numbers, '{{}}'), coalesce(writers, '{{}}')
-FROM (SELECT topic_id, {key} AS place, xmin FROM {table} {key} > :after ORDER BY place LIMIT {_TOPICS_PER_STEP}) t, LATERAL (
-  SELECT array_agg(partition ORDER BY partition) AS numbers, array_agg({_WRITER} ORDER BY partition) AS writers
-  FROM topic_partition p WHERE p.topic_id = t.topic_id) partitions
-ORDER BY place
-""")
+        SELECT topic_id, place,
+          concat(
+            {_WRITER}, ' ', (SELECT {_DIGEST} FROM offset_gap g WHERE g.topic_id = t.topic_id)),
+          coalesce(numbers, '{{}}'), coalesce(writers, '{{}}')
+        FROM (
+            SELECT topic_id, {key} AS place, xmin
+            FROM {table} {key} > :after
+            ORDER BY place LIMIT {_TOPICS_PER_STEP}) t,
+          LATERAL (
+            SELECT array_agg(partition ORDER BY partition) AS numbers,
+              array_agg({_WRITER} ORDER BY partition) AS writers
+            FROM topic_partition p
+            WHERE p.topic_id = t.topic_id) partitions
+        ORDER BY place
+    """)
 
 
 # Each with a key below all others.

@@ -24,7 +24,8 @@ BEGIN
 END $$""")
     op.execute(f"""
 CREATE TRIGGER fence_coordinators AFTER UPDATE OF alive, features ON broker FOR EACH ROW
-WHEN (OLD.alive AND OLD.broker_epoch = NEW.broker_epoch AND (NOT NEW.alive OR {_HAS_TURNED})) EXECUTE FUNCTION fence_coordinators()""")
+WHEN (OLD.alive AND OLD.broker_epoch = NEW.broker_epoch AND (NOT NEW.alive OR {_HAS_TURNED}))
+EXECUTE FUNCTION fence_coordinators()""")
 
 
 def downgrade() -> None:

@@ -13,11 +13,15 @@ _SHARE = f"""
 CREATE FUNCTION share_positions() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN PERFORM pg_advisory_xact_lock_shared({_LOCK}); RETURN NEW; END $$
 """
+_MAY_NOT_BE_ALONE = (
+    "current_setting('transaction_isolation') <> 'read committed'"
+    f" OR NOT pg_try_advisory_xact_lock({_LOCK})"
+)
 # NULL if another position is uncommitted. The query needs a snapshot of its own, which is taken after the lock.
 _NEWEST = f"""
 CREATE FUNCTION newest_position_alone() RETURNS bigint LANGUAGE plpgsql SET enable_seqscan = off AS $$
 BEGIN
-  IF current_setting('transaction_isolation') <> 'read committed' OR NOT pg_try_advisory_xact_lock({_LOCK}) THEN RETURN NULL; END IF;
+  IF {_MAY_NOT_BE_ALONE} THEN RETURN NULL; END IF;
   RETURN coalesce((SELECT number FROM database_position ORDER BY number DESC LIMIT 1), 0);
 END $$
 """

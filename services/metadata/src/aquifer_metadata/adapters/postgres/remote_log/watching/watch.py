@@ -40,15 +40,21 @@ ORDER BY s.version LIMIT :page_size
 """)
 
 _PRESENT_STATE = text(f"""
-(SELECT e.version, e.delete_state, NULL::bigint AS earliest_log_offset FROM remote_log_segment_event e
- JOIN remote_log_partition p ON p.topic_id = e.topic_id AND p.partition = e.partition AND p.delete_state = e.delete_state
+(SELECT e.version, e.delete_state, NULL::bigint AS earliest_log_offset
+ FROM remote_log_segment_event e
+ JOIN remote_log_partition p
+   ON p.topic_id = e.topic_id AND p.partition = e.partition AND p.delete_state = e.delete_state
  WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.version <= :until
  ORDER BY e.version DESC LIMIT 1)
 UNION ALL
-(SELECT e.version, NULL, e.earliest_log_offset FROM remote_log_segment_event e
+(SELECT e.version, NULL, e.earliest_log_offset
+ FROM remote_log_segment_event e
  JOIN remote_log_partition p ON p.topic_id = e.topic_id AND p.partition = e.partition
- WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.version <= :until
-   AND e.earliest_log_offset = p.earliest_log_offset AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
+ WHERE e.topic_id = :topic_id
+   AND e.partition = :partition
+   AND e.version <= :until
+   AND e.earliest_log_offset = p.earliest_log_offset
+   AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
  ORDER BY e.version DESC LIMIT 1)
 ORDER BY version
 """)

@@ -32,9 +32,16 @@ _MAX_LOADS: Final = 2
 _MAX_CHANGE_READS: Final = 3
 
 _ASKED: Final = """
-unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:versions AS bigint[]), CAST(:loaded AS bigint[]))
+unnest(
+    CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:versions AS bigint[]),
+    CAST(:loaded AS bigint[]))
   WITH ORDINALITY AS q (topic_id, partition, version, loaded, number)
-LEFT JOIN LATERAL (SELECT * FROM remote_log_partition WHERE topic_id = q.topic_id AND partition = q.partition LIMIT 1) p ON true"""
+LEFT JOIN LATERAL (
+  SELECT *
+  FROM remote_log_partition
+  WHERE topic_id = q.topic_id AND partition = q.partition
+  LIMIT 1) p ON true
+"""
 _STATE: Final = "q.number, coalesce(p.version, 0) AS current, coalesce(p.history_from_version, 0) AS history_from"
 
 _CHANGES: Final = text(f"""
