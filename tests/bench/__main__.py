@@ -1,21 +1,35 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of
 `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clients`, `clouds`, `console`, `conversion`, `coordination`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
-python -m bench manual          the run for docs/internals/performance.md, which replaces all figures in the file
-python -m bench writing         the same for that page's section on writing alone, which needs no peer
+python -m bench [AREA ...]      all areas but `audit`, `clients`, `clouds`, `console`, `conversion`,
+                                `coordination`, `coordinator`, `deleted_topics`, `deletion`,
+                                `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`,
+                                `kafka_start`, `link`, `manager`, `membership`, `merge`,
+                                `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`,
+                                `replica`, `stores`, `takeover`, `tracing`, `transactions` and
+                                `trash` by default; figures of other areas in the file are kept
+python -m bench manual          the run for docs/internals/performance.md, which replaces all
+                                figures in the file
+python -m bench writing         the same for that page's section on writing alone, which needs no
+                                peer
 python -m bench manager         takes about five minutes by itself
-python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
-python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks, slow_seeks
-python -m bench clients         each client of the matrix at 3, 30 and 300 partitions; a part is a library (clients.sarama)
+python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p,
+                                latency, outages, backlog, idle
+python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p,
+                                large_segments, seeks, slow_seeks
+python -m bench clients         each client of the matrix at 3, 30 and 300 partitions; a part is a
+                                library (clients.sarama)
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
-python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
-python -m bench merge           its parts are replay and compaction, which take about five minutes each
+python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the
+                                emulators deletion_azure and deletion_gcs
+python -m bench merge           its parts are replay and compaction, which take about five minutes
+                                each
 python -m bench link            compares a link with MirrorMaker 2; AQUIFER_BENCH_MIB sets its size
 python -m bench near            needs MinIO; its parts are waiting, waiting_far, idle and roll
 python -m bench rebuild         AQUIFER_BENCH_SEGMENTS sets its size
 python -m bench replica         its parts are cold and many
-python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
+python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load
+                                (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
 AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far`, `kafka`,
 `kafka_start`, `near` and `replica`.

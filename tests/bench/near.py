@@ -1,10 +1,14 @@
 """What a file, a roll and an idle second cost: the loads in which the work for each, and not the
 bytes, decides.
 
-waiting       One producer waits for each 1 KB record, on one stateless broker with MinIO. The yardstick is a bare PUT to that store plus a bare commit.
-waiting_far   The same producer, with 40 ms added to each store request and the default rate of uploads.
-idle          Three zones with one coordinated topic that nobody uses. PostgreSQL counts the transactions, nearly all of which are one statement.
-roll          Two of 80 partitions a second get a record, and roll 25 s later. The same writes to a partition that does not roll are subtracted.
+waiting       One producer waits for each 1 KB record, on one stateless broker with MinIO. The
+              yardstick is a bare PUT to that store plus a bare commit.
+waiting_far   The same producer, with 40 ms added to each store request and the default rate of
+              uploads.
+idle          Three zones with one coordinated topic that nobody uses. PostgreSQL counts the
+              transactions, nearly all of which are one statement.
+roll          Two of 80 partitions a second get a record, and roll 25 s later. The same writes to a
+              partition that does not roll are subtracted.
 
 CPU times are those of all processes but the store.
 """

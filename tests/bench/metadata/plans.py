@@ -1,7 +1,8 @@
 """Writes build/metadata-plans.md: how PostgreSQL executes the hot statements of the metadata
 service.
 
-python -m bench.metadata.plans [SEGMENTS]      over the table of so many segments that the bench keeps; ten million by default
+python -m bench.metadata.plans [SEGMENTS]      over the table of so many segments that the bench keeps;
+                                               ten million by default
 """
 
 import asyncio

@@ -65,7 +65,8 @@ public class Try {
         try (var manager = new io.aquifer.kafka.GrpcRemoteStorageManager()) {
             manager.configure(java.util.Map.of("broker.id", "1", "aquifer.storage.endpoints", endpoint[0]));
             var bean = new javax.management.ObjectName("io.aquifer.kafka:type=GrpcRemoteStorageManager,broker=1");
-            System.out.println("broken " + java.lang.management.ManagementFactory.getPlatformMBeanServer().getAttribute(bean, "ShieldsBroken"));
+            var server = java.lang.management.ManagementFactory.getPlatformMBeanServer();
+            System.out.println("broken " + server.getAttribute(bean, "ShieldsBroken"));
         }
     }
 }

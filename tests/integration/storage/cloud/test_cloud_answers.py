@@ -310,7 +310,10 @@ async def test_azures_costly_settings_are_found():
 
 
 async def test_azures_listing_reveals_soft_delete_without_permission_on_the_account():
-    blob = "<Blob><Name>deleted</Name><Deleted>true</Deleted><Properties><BlobType>BlockBlob</BlobType></Properties></Blob>"
+    blob = (
+        "<Blob><Name>deleted</Name><Deleted>true</Deleted>"
+        "<Properties><BlobType>BlockBlob</BlobType></Properties></Blob>"
+    )
     listing = xml(f"<EnumerationResults><Blobs>{blob}</Blobs></EnumerationResults>")
     denied, kept = (403, {}, b""), (200, {"x-ms-blob-type": "BlockBlob"}, b"")
     found = await surcharges(azure, denied, denied, listing, kept, listing)
@@ -347,7 +350,10 @@ async def s3_surcharges(*answers):
 
 
 def transition(storage_class):
-    rule = f"<Status>Enabled</Status><Prefix>p/</Prefix><Transition><StorageClass>{storage_class}</StorageClass></Transition>"
+    rule = (
+        "<Status>Enabled</Status><Prefix>p/</Prefix>"
+        f"<Transition><StorageClass>{storage_class}</StorageClass></Transition>"
+    )
     return xml(f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>")
 
 

@@ -43,18 +43,30 @@ class _Range(NamedTuple):
     severity: Severity = Severity.WARNING
 
 
-# fmt: off
 _RANGES: Final = {
-    "remote.log.metadata.custom.metadata.max.bytes": _Range(128, None, 128, "stops copying for good at the first segment with more", Severity.ERROR),
-    "remote.log.manager.task.interval.ms": _Range(0, 600_000, 30_000, "lets rolled segments wait that long for their copy"),
-    "log.retention.check.interval.ms": _Range(0, 3_600_000, 300_000, "keeps copied segments on disks for that long"),
-    "remote.fetch.max.wait.ms": _Range(500, None, 2000, "ends fetches before an object store usually responds"),
+    "remote.log.metadata.custom.metadata.max.bytes": _Range(
+        128, None, 128, "stops copying for good at the first segment with more", Severity.ERROR
+    ),
+    "remote.log.manager.task.interval.ms": _Range(
+        0, 600_000, 30_000, "lets rolled segments wait that long for their copy"
+    ),
+    "log.retention.check.interval.ms": _Range(
+        0, 3_600_000, 300_000, "keeps copied segments on disks for that long"
+    ),
+    "remote.fetch.max.wait.ms": _Range(
+        500, None, 2000, "ends fetches before an object store usually responds"
+    ),
     "remote.log.reader.threads": _Range(4, None, 32, "makes cold reads wait for each other"),
-    "remote.log.index.file.cache.total.size.bytes": _Range(64 * _MIB, None, 1 << 30, "makes cold reads download their indexes again and again"),
-    "remote.log.manager.copy.max.bytes.per.second": _Range(_MIB, None, 100 * _MIB, "lets disks fill faster than segments are copied"),
-    "remote.log.manager.fetch.max.bytes.per.second": _Range(_MIB, None, 100 * _MIB, "all but stops cold reads"),
+    "remote.log.index.file.cache.total.size.bytes": _Range(
+        64 * _MIB, None, 1 << 30, "makes cold reads download their indexes again and again"
+    ),
+    "remote.log.manager.copy.max.bytes.per.second": _Range(
+        _MIB, None, 100 * _MIB, "lets disks fill faster than segments are copied"
+    ),
+    "remote.log.manager.fetch.max.bytes.per.second": _Range(
+        _MIB, None, 100 * _MIB, "all but stops cold reads"
+    ),
 }
-# fmt: on
 
 
 class _Problem(NamedTuple):
@@ -177,9 +189,19 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
         remedy = f"add `{managers.ENABLE}=true` to server.properties, also on dedicated controllers"
         yield _Problem(managers.ENABLE, "tiering is off", remedy)
     for key, ours, prefix, endpoints in (
-        (managers.STORAGE_MANAGER, managers.OUR_STORAGE_MANAGER, "rsm.config.", "aquifer.storage.endpoints=HOST:7100"),
-        (managers.METADATA_MANAGER, managers.OUR_METADATA_MANAGER, "rlmm.config.", "aquifer.metadata.endpoints=HOST:7200"),
-    ):  # fmt: skip
+        (
+            managers.STORAGE_MANAGER,
+            managers.OUR_STORAGE_MANAGER,
+            "rsm.config.",
+            "aquifer.storage.endpoints=HOST:7100",
+        ),
+        (
+            managers.METADATA_MANAGER,
+            managers.OUR_METADATA_MANAGER,
+            "rlmm.config.",
+            "aquifer.metadata.endpoints=HOST:7200",
+        ),
+    ):
         base = key.removesuffix("class.name")
         address = configs.get(f"{base}impl.prefix", prefix) + endpoints
         if (given := configs.get(key)) != ours:
