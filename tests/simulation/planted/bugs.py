@@ -565,8 +565,8 @@ BUGS = (
             "the leader epoch."
         ),
         module="aquifer_manager.adapters.links.partition",
-        old='epoch."""\n        self._checked_epoch = None',
-        new='epoch."""',
+        old='"""\n        self._checked_epoch = None\n\n',
+        new='"""\n\n',
         rule=1,
         scenario=_RESTORED_SOURCE,
     ),
