@@ -19,8 +19,9 @@ from aquifer_metadata.app import running_server
 from aquifer_metadata.servicer.remote_log_metadata_servicer import RemoteLogMetadataServicer
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
-from contract.remote_log_metadata_manager import RemoteLogMetadataManagerContract
+from contract.remote_log_metadata_manager import PluginContract, RemoteLogMetadataManagerContract
 from fixtures.metadata.metadata_service import forget_remote_logs, metadata_settings
+from fixtures.metadata.plain_plugin import plain_plugin
 from fixtures.metadata.postgres import new_database
 
 # The tests of a class share a database and, where they can, a pool or a service.
@@ -59,6 +60,14 @@ class TestInMemory(RemoteLogMetadataManagerContract):
         manager = InMemoryRemoteLogMetadataManager()
         await manager.configure({})
         return manager
+
+
+class TestPlainPlugin(PluginContract):
+    """A plugin that has only the abstract methods, and so every default."""
+
+    @per_test
+    async def rlmm(self) -> RemoteLogMetadataManager:
+        return plain_plugin(InMemoryRemoteLogMetadataManager())
 
 
 class TestSql(RemoteLogMetadataManagerContract):
@@ -117,9 +126,10 @@ class TestGrpcOverMemory(RemoteLogMetadataManagerContract):
             name="metadata",
             endless_methods=["/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition"],
         )
+        metadata = InMemoryRemoteLogMetadataManager()
         server.add(
             add_RemoteLogMetadataServiceServicer_to_server,
-            RemoteLogMetadataServicer(InMemoryRemoteLogMetadataManager()),
+            RemoteLogMetadataServicer(metadata, summaries=metadata, pauses=metadata),
         )
         async with server:
             manager = GrpcRemoteLogMetadataManager()

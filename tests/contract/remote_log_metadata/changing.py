@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import builders
 import pytest
-from aquifer_core.capabilities.log_start import LogStarts, RecordedLogStart
 from aquifer_core.errors import (
     ErrorReason,
     InvalidRequestError,
@@ -239,28 +238,3 @@ class FencingContract:
         for offset, expected in [(0, 0), (50, 50), (20, 50), (50, 50), (60, 60)]:
             await rlmm.update_earliest_log_offset(partition, offset, 2)
             assert await rlmm.earliest_log_offset(partition) == expected
-
-    async def test_a_log_start_names_the_leader_epoch_that_set_it(self, rlmm: Manager) -> None:
-        assert isinstance(rlmm, LogStarts)
-        partition = tip()
-        assert await rlmm.recorded_log_start(partition) is None
-        await rlmm.update_earliest_log_offset(partition, 50, 2)
-        await rlmm.update_earliest_log_offset(partition, 50, 3)
-        await rlmm.update_earliest_log_offset(partition, 20, 4)
-        assert await rlmm.recorded_log_start(partition) == RecordedLogStart(
-            offset=50, leader_epoch=2
-        )
-
-    async def test_a_leader_replaces_only_the_log_start_that_it_saw(self, rlmm: Manager) -> None:
-        assert isinstance(rlmm, LogStarts)
-        partition = tip()
-        await rlmm.update_earliest_log_offset(partition, 50, 2)
-        with pytest.raises(StaleLeaderEpochError):
-            await rlmm.replace_log_start(partition, 50, 10, 1)
-        await rlmm.replace_log_start(partition, 50, 10, 3)
-        assert await rlmm.recorded_log_start(partition) == RecordedLogStart(
-            offset=10, leader_epoch=3
-        )
-        await rlmm.update_earliest_log_offset(partition, 30, 3)
-        await rlmm.replace_log_start(partition, 50, 10, 3)
-        assert await rlmm.earliest_log_offset(partition) == 30

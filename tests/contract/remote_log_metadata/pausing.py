@@ -1,20 +1,10 @@
-"""Contract tests of the optional task pauses and listings from an offset."""
+"""Contract tests of the optional task pauses."""
 
-import builders
 import pytest
-from aquifer_core.capabilities.segment_listings import SegmentListings, segments_from
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause, TaskPauses
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.segment import RemotePartitionDeleteMetadata
-from contract.remote_log_metadata.steps import (
-    DELETED,
-    DELETION_STARTED,
-    FORGOTTEN,
-    MARKED,
-    Manager,
-    brought_to,
-    tip,
-)
+from contract.remote_log_metadata.steps import DELETION_STARTED, FORGOTTEN, MARKED, Manager, tip
 
 
 def pauses_of(rlmm: Manager) -> TaskPauses:
@@ -79,21 +69,3 @@ class PauseContract:
         with pytest.raises(InvalidRequestError):
             await pauses_of(rlmm).pause_tasks([""])
         assert await paused(rlmm) == {}
-
-    async def test_a_listing_begins_at_any_offset(self, rlmm: Manager) -> None:
-        partition = tip()
-        assert isinstance(rlmm, SegmentListings)
-        for start in (0, 100, 100, 200, 300):
-            await rlmm.add_remote_log_segment_metadata(
-                builders.remote_segment(partition, start, start + 99)
-            )
-        await brought_to(rlmm, builders.remote_segment(partition, 300, 399), DELETED)
-        for first, starts in (
-            (0, [0, 100, 100, 200, 300]),
-            (100, [100, 100, 200, 300]),
-            (101, [200, 300]),
-            (301, []),
-        ):
-            found = [each async for each in rlmm.list_remote_log_segments_from(partition, first)]
-            assert [each.start_offset for each in found] == starts
-            assert [each async for each in segments_from(rlmm, partition, first)] == found

@@ -1,8 +1,8 @@
-"""Contract tests of the optional segment runs."""
+"""Contract tests of segment runs."""
 
 import builders
 import pytest
-from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun, SegmentRuns
+from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemotePartitionDeleteMetadata
@@ -23,7 +23,6 @@ FAR = 1 << 40
 async def run(
     rlmm: Manager, partition: TopicIdPartition, epoch: int, offset: int, max_bytes: int = FAR
 ) -> SegmentRun:
-    assert isinstance(rlmm, SegmentRuns)
     return await rlmm.segment_run(partition, epoch, offset, max_bytes)
 
 
@@ -88,6 +87,37 @@ class RunContract:
         assert (await run(rlmm, partition, 0, 15)).segments == ()
         assert borders(await run(rlmm, partition, 2, 15)) == [(10, 19), (20, 29)]
 
+    async def test_purged_partition_has_no_run(self, rlmm: Manager) -> None:
+        partition = tip()
+        await brought_to(rlmm, builders.remote_segment(partition, 0, 99))
+        for state in (MARKED, DELETION_STARTED, FORGOTTEN):
+            await rlmm.put_remote_partition_delete_metadata(
+                RemotePartitionDeleteMetadata(
+                    topic_id_partition=partition, state=state, event_timestamp_ms=1, broker_id=1
+                )
+            )
+        with pytest.raises(RemoteResourceNotFoundError):
+            await run(rlmm, partition, 0, 0)
+
+    async def test_a_run_never_hides_transactions_that_lie_beyond_it(self, rlmm: Manager) -> None:
+        """A reader would otherwise take aborted records for committed ones."""
+        for start, epoch in [(10, 0), (50, 0), (10, 1)]:
+            partition = tip()
+            await brought_to(rlmm, builders.remote_segment(partition, 0, 9, txn_index_empty=True))
+            later = builders.remote_segment(
+                partition,
+                start,
+                start + 9,
+                txn_index_empty=False,
+                segment_leader_epochs={epoch: start},
+            )
+            await brought_to(rlmm, later)
+            assert (await run(rlmm, partition, 0, 0, 1)).may_have_transactions
+
+
+class TransactionFreeRunContract:
+    """For implementations that can tell that no transaction follows a run."""
+
     async def test_run_reports_transactions_in_any_later_segment(self, rlmm: Manager) -> None:
         """KIP-1058; including segments beyond the run, after a gap and in later epochs."""
         partition = tip()
@@ -117,15 +147,3 @@ class RunContract:
         await brought_to(rlmm, behind_a_gap)
         assert (await run(rlmm, partition, 0, 10, 1)).may_have_transactions
         assert not (await run(rlmm, partition, 1, 30, 1)).may_have_transactions
-
-    async def test_purged_partition_has_no_run(self, rlmm: Manager) -> None:
-        partition = tip()
-        await brought_to(rlmm, builders.remote_segment(partition, 0, 99))
-        for state in (MARKED, DELETION_STARTED, FORGOTTEN):
-            await rlmm.put_remote_partition_delete_metadata(
-                RemotePartitionDeleteMetadata(
-                    topic_id_partition=partition, state=state, event_timestamp_ms=1, broker_id=1
-                )
-            )
-        with pytest.raises(RemoteResourceNotFoundError):
-            await run(rlmm, partition, 0, 0)

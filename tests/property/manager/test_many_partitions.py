@@ -11,9 +11,9 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogQuery
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
+from aquifer_manager.app.capabilities import MetadataCapabilities
 from aquifer_manager.app.parts import PartsFactory
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
-from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.remote_log_manager import ManagerParts, RemoteLogManager
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskState, TaskType
@@ -73,7 +73,7 @@ class Thousand:
             self.metadata,
             brokers,
             DeletionFailures(self.storage, None, clock=self.clock),
-            summaries=SummaryLookup(self.metadata),
+            capabilities=MetadataCapabilities.of(self.metadata),
             indexes=remote_indexes(self.metadata, self.storage, self.clock),
             clock=self.clock,
             telemetry=NoTelemetry(),

@@ -93,7 +93,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def record_deletions(
         self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """Implements the capability `BulkDeletion`."""
         request = deletions_request(topic_id_partition, ids, step)
         return await self._changes.record(pb.SegmentChange(deletions=request))
 
@@ -147,7 +146,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """Implements the capability `SegmentListings`."""
         request = pb.ListRemoteLogSegmentsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), from_start_offset=start_offset
         )
@@ -191,7 +189,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """Implements the capability `SegmentRuns`."""
         request = pb.GetSegmentRunRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
@@ -309,7 +306,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
-        """Implements the capability `LogStarts`."""
         request = pb.GetEarliestLogOffsetRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), with_leader_epoch=True
         )
@@ -322,7 +318,6 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        """Implements the capability `LogStarts`."""
         request = pb.UpdateEarliestLogOffsetRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             offset=offset,

@@ -164,7 +164,6 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
     async def delete_remains(
         self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
-        """Erases a partition's objects that metadata does not list, as `PartitionErasure` describes."""
         request = pb.DeleteRemainsRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), superseded=superseded
         )

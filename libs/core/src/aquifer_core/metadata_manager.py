@@ -1,12 +1,16 @@
 """The RemoteLogMetadataManager interface and its change events."""
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar
 
-from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
+from aquifer_core.capabilities.log_start import RecordedLogStart
+from aquifer_core.capabilities.segment_run import MAX_RUN_SEGMENTS, SegmentRun, bytes_left
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.remote_log.retention_values import RetentionPlan, RetentionPolicy
+from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,
@@ -60,6 +64,9 @@ class RemoteLogMetadataManager(ABC):
 
     Strongly consistent: every read sees all completed writes. If the metadata is unavailable, methods raise
     `RemoteStorageUnavailableError` and never return an empty result.
+
+    A plugin must implement the abstract methods. The others have defaults in terms of those, which a plugin
+    overrides if it can answer faster or knows more.
     """
 
     uses_metadata_topic: ClassVar[bool] = False
@@ -227,6 +234,87 @@ class RemoteLogMetadataManager(ABC):
     @abstractmethod
     async def close(self) -> None:
         """Releases all resources; idempotent."""
+
+    async def list_remote_log_segments_from(
+        self, topic_id_partition: TopicIdPartition, start_offset: int
+    ) -> AsyncIterator[RemoteLogSegmentMetadata]:
+        """Lists as `list_remote_log_segments` does, but only the segments that start at or after an offset.
+
+        The default reads the earlier segments too, and skips them.
+        """
+        async with closing(self.list_remote_log_segments(topic_id_partition)) as listing:
+            async for segment in listing:
+                if segment.start_offset >= start_offset:
+                    yield segment
+
+    async def segment_run(
+        self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
+    ) -> SegmentRun:
+        """Returns the run of segments that starts at an offset. Idempotent.
+
+        The default looks up one segment after another. It always reports that there may be transactions, because
+        only a listing of the whole log could rule them out.
+
+        Args:
+            leader_epoch: the offset's epoch in the reader's lineage; a run never crosses epochs.
+            offset: selects the first segment, as in `remote_log_segment_metadata`.
+            max_bytes: approximate size limit, counted from the offset. A run also ends at a gap and
+                after `MAX_RUN_SEGMENTS`.
+
+        Raises:
+            RemoteResourceNotFoundError: the partition's deletion has finished.
+        """
+        segments: list[RemoteLogSegmentMetadata] = []
+        next_offset, found_bytes = offset, 0
+        while segment := await self.remote_log_segment_metadata(
+            topic_id_partition, leader_epoch, next_offset
+        ):
+            segments.append(segment)
+            found_bytes += bytes_left(segment, max(offset, segment.start_offset))
+            if found_bytes >= max_bytes or len(segments) == MAX_RUN_SEGMENTS:
+                break
+            _, last_offset = segment.epoch_ranges()[leader_epoch]
+            next_offset = last_offset + 1
+        return SegmentRun(segments=tuple(segments), may_have_transactions=True)
+
+    async def record_deletions(
+        self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+    ) -> bool:
+        """Takes a step of their deletion for up to 500 segments, all or none. Idempotent.
+
+        The default declines, because separate updates cannot be all or none.
+
+        Returns:
+            False if nothing was changed, so that the caller must update the segments one by one.
+
+        Raises:
+            StaleLeaderEpochError: A later leader than that of `kafka_leader_epoch` has reported the
+                partition as tiered, or a higher epoch than `leader_epoch` has been seen.
+        """
+        return False
+
+    async def recorded_log_start(
+        self, topic_id_partition: TopicIdPartition
+    ) -> RecordedLogStart | None:
+        """Returns `earliest_log_offset` with the leader epoch that recorded it, which may take longer.
+
+        The default reports the epoch as unknown.
+        """
+        offset = await self.earliest_log_offset(topic_id_partition)
+        return None if offset is None else RecordedLogStart(offset=offset)
+
+    async def replace_log_start(
+        self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
+    ) -> None:
+        """As `update_earliest_log_offset`, but also lowers the log start offset if it still is `recorded`. Idempotent.
+
+        A leader calls it to withdraw the log start of an abandoned lineage. The default cannot lower the offset, so
+        callers still limit a recorded start with `RecordedLogStart.within`.
+
+        Raises:
+            StaleLeaderEpochError: a higher leader epoch has been seen for the partition.
+        """
+        await self.update_earliest_log_offset(topic_id_partition, offset, leader_epoch)
 
     async def put_remote_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None

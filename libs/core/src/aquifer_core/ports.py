@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping
 from typing import Protocol
 
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.metadata_manager import PartitionChange, RemoteLogMetadataManager, SegmentEvent
 from aquifer_core.remote_log.retention_values import (
     RetentionCandidate,
@@ -136,6 +137,18 @@ class RemoteStorageManager(ABC):
     @abstractmethod
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
         """Deletes every object of the segment. Succeeds if they are already deleted."""
+
+    async def delete_remains(  # noqa: B027 - plugins need not override it
+        self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
+    ) -> None:
+        """Erases every segment that the store still has of a partition, whole or not, if its topic
+        is deleted for good. Idempotent.
+
+        With `superseded`, it erases a live partition's data that has no manifest and whose offsets
+        are in other segments.
+
+        The default erases nothing, so objects that metadata does not list stay in the store.
+        """
 
     @abstractmethod
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:

@@ -532,7 +532,9 @@ def _serve_remote_logs(
     topic = SqlMetadataTopicStore(database, signal, _topic_defaults(settings), SystemClock())
     server.add(add_MetadataTopicServiceServicer_to_server, MetadataTopicServicer(topic))
     manager = _remote_log_manager(settings, database, signal)
-    segments = RemoteLogHistoryServicer(manager, manager.past, topic.ownership)
+    segments = RemoteLogHistoryServicer(
+        manager, manager.past, topic.ownership, summaries=manager, pauses=manager
+    )
     segments.on_partly_deleted = _fates(settings, database).copy_begins_below
     server.add(add_RemoteLogMetadataServiceServicer_to_server, segments)
     watch = SegmentWatchServicer(manager.watches, topic.ownership)

@@ -218,7 +218,8 @@ async def _pages(
 ) -> AsyncIterator[pb.ListRemoteLogSegmentsAtResponse]:
     server = GrpcServer(GrpcServerSettings(drain_grace_s=0.1), name="metadata")
     server.add(
-        add_RemoteLogMetadataServiceServicer_to_server, RemoteLogHistoryServicer(rlmm, rlmm.past)
+        add_RemoteLogMetadataServiceServicer_to_server,
+        RemoteLogHistoryServicer(rlmm, rlmm.past, summaries=rlmm, pauses=rlmm),
     )
     async with server, connect(f"127.0.0.1:{server.port}") as channel:
         request = pb.ListRemoteLogSegmentsAtRequest(

@@ -150,7 +150,8 @@ async def test_the_longest_pauses_are_listed_and_their_total_is_bounded(stub) ->
 async def in_memory() -> AsyncIterator[Any]:
     """PostgreSQL takes seconds for a row per epoch."""
     server = GrpcServer(GrpcServerSettings(drain_grace_s=0), name="metadata")
-    servicer = RemoteLogMetadataServicer(InMemoryRemoteLogMetadataManager())
+    metadata = InMemoryRemoteLogMetadataManager()
+    servicer = RemoteLogMetadataServicer(metadata, summaries=metadata, pauses=metadata)
     server.add(add_RemoteLogMetadataServiceServicer_to_server, servicer)
     async with server, connect(f"127.0.0.1:{server.port}") as channel:
         yield RemoteLogMetadataServiceStub(channel)

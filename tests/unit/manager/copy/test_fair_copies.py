@@ -11,9 +11,9 @@ from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
+from aquifer_manager.app.capabilities import MetadataCapabilities
 from aquifer_manager.app.parts import PartsFactory
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
-from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.settings import ManagerSettings
 from fixtures.manager.indexes import remote_indexes
@@ -50,7 +50,7 @@ class Rounds:
             self.metadata,
             brokers,
             DeletionFailures(storage, None, clock=self.clock),
-            summaries=SummaryLookup(self.metadata),
+            capabilities=MetadataCapabilities.of(self.metadata),
             indexes=remote_indexes(self.metadata, storage, self.clock),
             clock=self.clock,
             telemetry=NoTelemetry(),

@@ -3,6 +3,7 @@
 import pytest
 from aquifer_core.errors import OffsetOutOfRangeError, RemoteResourceNotFoundError
 from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from fixtures.manager.fetches import CountingMetadata, Reads, aborted, committed, request
@@ -117,7 +118,7 @@ async def test_fresh_plan_bypasses_cache(reads: Reads) -> None:
 
 
 class WithoutRuns(CountingMetadata):
-    segment_run = None
+    segment_run = RemoteLogMetadataManager.segment_run
 
 
 async def test_a_plugin_without_runs_falls_back_to_lookups() -> None:

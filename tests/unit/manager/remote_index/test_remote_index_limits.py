@@ -69,6 +69,7 @@ async def test_indexes_that_cannot_be_written_are_not_kept_in_memory_without_bou
         InMemoryRemoteLogMetadataManager(),
         InMemoryRemoteStorageManager(),
         FullDisk(tmp_path, rotate_bytes=1 << 20, rotate_ms=WEEK_MS),
+        generations=None,
         clock=SteppedClock(),
         unused_for_s=1e9,
     )

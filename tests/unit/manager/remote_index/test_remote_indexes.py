@@ -311,7 +311,7 @@ async def test_only_indexes_in_use_and_a_fixed_share_of_the_others_are_compared(
     monkeypatch.setattr(world.metadata, "partition_summaries", counted)
     monkeypatch.setattr(world.indexes, "_turn", skip_turn)
     # The metadata in memory cannot replace segments, so it would not be asked.
-    monkeypatch.setattr(world.indexes, "_summaries", world.metadata)
+    monkeypatch.setattr(world.indexes, "_generations", world.metadata)
     for tip in tips:
         world.indexes.set_target(tip, lineage, 0, 99)
     world.indexes.note_read(tips[-1], lineage, 100)
@@ -335,7 +335,7 @@ async def test_the_index_of_a_deleted_partition_is_deleted(
     await updated(world)
     assert folders()
     # As with a plugin that replaces segments.
-    world.indexes._summaries = (
+    world.indexes._generations = (
         InMemoryRemoteLogMetadataManager() if is_forgotten else world.metadata
     )
     await move_deletion(world.metadata, TIP, MARKED)

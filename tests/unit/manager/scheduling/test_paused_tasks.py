@@ -9,6 +9,7 @@ from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.runtime.backoff import Backoff
+from aquifer_manager.app.capabilities import MetadataCapabilities
 from aquifer_manager.domain.scheduling.lane import LaneSettings
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
@@ -60,7 +61,9 @@ class OneManager:
     """A manager's scheduler over metadata; counts the runs of its tasks."""
 
     def __init__(self, metadata: FlakyMetadata, clock: SteppedClock, *tasks: TaskKey) -> None:
-        self.pauses = PausedTasks(metadata, clock=clock, fresh_for_s=30.0)
+        self.pauses = PausedTasks(
+            MetadataCapabilities.of(metadata).pauses, clock=clock, fresh_for_s=30.0
+        )
         self.runs: list[TaskKey] = []
         settings = LaneSettings(
             size=10,

@@ -3,7 +3,6 @@
 import asyncio
 from typing import Final
 
-from aquifer_core.capabilities.log_start import recorded_log_start
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.ports import RemoteLogMetadataManager
 
@@ -34,7 +33,7 @@ async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
                 start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
             start = kind.adopted_start(log, start)
             if start > log.log_start_offset:
-                recorded = await recorded_log_start(metadata, log.topic_id_partition)
+                recorded = await metadata.recorded_log_start(log.topic_id_partition)
                 shared = (
                     recorded.within(log.leader_epochs.entries, log.log_end_offset)
                     if recorded

@@ -136,7 +136,6 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """Implements the capability `SegmentListings`."""
         async for page in self._log.pages(topic_id_partition, start_offset):
             for segment in page:
                 yield segment
@@ -155,7 +154,6 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """Implements the capability `SegmentRuns`."""
         return await self._read(
             topic_id_partition, lambda view: view.run(leader_epoch, offset, max_bytes)
         )
@@ -189,13 +187,11 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
-        """Implements the capability `LogStarts`."""
         return await self._read(topic_id_partition, lambda view: view.recorded_log_start())
 
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        """Implements the capability `LogStarts`."""
         await self._prepare(topic_id_partition)
         await self._write_offsets(topic_id_partition, leader_epoch, offset, replaces=recorded)
 

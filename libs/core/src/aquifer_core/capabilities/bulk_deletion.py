@@ -1,11 +1,8 @@
-"""Optional RemoteLogMetadataManager capability: recording a step in the deletion of many segments with one call."""
+"""A step in the deletion of many segments, for `RemoteLogMetadataManager.record_deletions`."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol, runtime_checkable
 
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -50,22 +47,3 @@ class DeletionStep:
             custom_metadata=segment.custom_metadata,
             reason=self.reason,
         )
-
-
-@runtime_checkable
-class BulkDeletion(Protocol):
-    """Records deletions in bulk."""
-
-    async def record_deletions(
-        self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
-    ) -> bool:
-        """Takes a step for up to 500 segments, all or none. Idempotent.
-
-        Returns:
-            False if nothing was changed, so that the caller must update the segments one by one.
-
-        Raises:
-            StaleLeaderEpochError: A later leader than that of `kafka_leader_epoch` has reported the
-                partition as tiered, or a higher epoch than `leader_epoch` has been seen.
-        """
-        ...

@@ -1,4 +1,4 @@
-"""Optional RemoteLogMetadataManager capability: the recorded log start offset with the leader epoch that recorded it.
+"""The recorded log start offset, with the leader epoch that recorded it.
 
 A log start offset deletes records of its leader's log. Records that a later leader wrote at those offsets, after an
 unclean election, are other records and must stay.
@@ -6,13 +6,10 @@ unclean election, are other records and must stay.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol, runtime_checkable
 
-from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
-from aquifer_core.ports import RemoteLogMetadataManager
 
-__all__ = ["LogStarts", "RecordedLogStart", "moves_log_start", "recorded_log_start"]
+__all__ = ["RecordedLogStart", "moves_log_start"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,39 +36,6 @@ class RecordedLogStart:
         return min(self.offset, log_end_offset, *later)
 
 
-@runtime_checkable
-class LogStarts(Protocol):
-    """Reports which leader epoch recorded a log start offset, and withdraws one that belongs to an
-    abandoned lineage.
-    """
-
-    async def recorded_log_start(
-        self, topic_id_partition: TopicIdPartition
-    ) -> RecordedLogStart | None:
-        """The recorded log start; None if there is none. Slower than `earliest_log_offset`."""
-        ...
-
-    async def replace_log_start(
-        self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
-    ) -> None:
-        """As `update_earliest_log_offset`, but also lowers the log start offset if it still is `recorded`. Idempotent.
-
-        Raises:
-            StaleLeaderEpochError: a higher leader epoch has been seen for the partition.
-        """
-        ...
-
-
 def moves_log_start(current: int | None, offset: int, replaces: int | None) -> bool:
     """Whether an update changes the recorded log start offset."""
     return current is None or offset > current or (offset < current and current == replaces)
-
-
-async def recorded_log_start(
-    metadata: RemoteLogMetadataManager, topic_id_partition: TopicIdPartition
-) -> RecordedLogStart | None:
-    """The recorded log start of any plugin; None if there is none."""
-    if isinstance(metadata, LogStarts):
-        return await metadata.recorded_log_start(topic_id_partition)
-    offset = await metadata.earliest_log_offset(topic_id_partition)
-    return None if offset is None else RecordedLogStart(offset=offset)

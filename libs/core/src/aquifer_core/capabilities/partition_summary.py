@@ -45,7 +45,11 @@ class SummariesUnsupportedError(InternalError):
 
 @runtime_checkable
 class PartitionSummaries(Protocol):
-    """Summarizes many partitions in one call."""
+    """Summarizes many partitions in one call.
+
+    The interface has no default for this. The KIP's methods tell neither a partition's version nor the leader epochs
+    of its deleted segments, and counting its segments would list the whole log.
+    """
 
     async def partition_summaries(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]

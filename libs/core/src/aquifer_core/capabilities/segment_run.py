@@ -1,4 +1,4 @@
-"""Optional RemoteLogMetadataManager capability: consecutive segments in one lookup."""
+"""Runs of consecutive segments, which `RemoteLogMetadataManager.segment_run` finds for a sequential reader."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -23,13 +23,13 @@ MAX_RUN_SEGMENTS = 16
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentRun:
-    """A snapshot of contiguous finished segments in one leader epoch, starting at an offset.
+    """Contiguous finished segments in one leader epoch, starting at an offset.
 
     Attributes:
         segments: by start offset; empty when none holds the offset.
         may_have_transactions: whether any finished segment of the epoch from the first one on, or
             any of a later epoch, may have a transaction index; segments outside the lineage count
-            too. Undefined if there are no segments.
+            too. It is also true if the plugin cannot tell, and undefined if there are no segments.
     """
 
     segments: tuple[RemoteLogSegmentMetadata, ...]
@@ -42,25 +42,12 @@ class RunsUnsupportedError(InternalError):
 
 @runtime_checkable
 class SegmentRuns(Protocol):
-    """Finds the next segments of a sequential reader in one call."""
+    """Finds the next segments of a sequential reader. Every `RemoteLogMetadataManager` does."""
 
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """Returns the run of segments that starts at an offset; idempotent.
-
-        Args:
-            topic_id_partition: partition.
-            leader_epoch: of the offset in the reader's lineage; a run never crosses epochs.
-            offset: selects the first segment, as in
-                `RemoteLogMetadataManager.remote_log_segment_metadata`.
-            max_bytes: approximate size limit, counted from the offset. A run also ends at a gap and
-                after `MAX_RUN_SEGMENTS`.
-
-        Raises:
-            RemoteResourceNotFoundError: the partition's deletion has finished.
-            RemoteStorageUnavailableError: the metadata is unavailable.
-        """
+        """See `RemoteLogMetadataManager.segment_run`."""
         ...
 
 
@@ -79,7 +66,7 @@ def trimmed_run(
         chain: first and last offset in the epoch, and the segment; by first offset, from the one
             that holds `offset` on.
         offset: the first offset to read.
-        max_bytes: see `SegmentRuns.segment_run`.
+        max_bytes: see `RemoteLogMetadataManager.segment_run`.
     """
     found_bytes, reached = 0, offset - 1
     for first, last, segment in chain[:MAX_RUN_SEGMENTS]:

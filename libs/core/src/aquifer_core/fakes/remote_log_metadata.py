@@ -137,13 +137,6 @@ class InMemoryRemoteLogMetadataManager(RemoteLogMetadataManager):
         for metadata in self._of(topic_id_partition).listed(leader_epoch):
             yield metadata
 
-    async def list_remote_log_segments_from(
-        self, topic_id_partition: TopicIdPartition, start_offset: int
-    ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        for metadata in self._of(topic_id_partition).listed():
-            if metadata.start_offset >= start_offset:
-                yield metadata
-
     async def remote_log_size(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
         listed = self._of(topic_id_partition).listed(leader_epoch)
         return sum(metadata.segment_size_bytes for metadata in listed)

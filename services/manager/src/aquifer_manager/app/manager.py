@@ -51,6 +51,7 @@ from aquifer_manager.adapters.store_guard import StoreGuard
 from aquifer_manager.adapters.telemetry import OtelTelemetry, observe
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
 from aquifer_manager.adapters.wal_metrics import observe_wal
+from aquifer_manager.app.capabilities import MetadataCapabilities
 from aquifer_manager.app.parts import PartsFactory
 from aquifer_manager.domain.audit import AUDIT_INTERVAL_S, Audits, FindingSource
 from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransactions
@@ -59,9 +60,7 @@ from aquifer_manager.domain.fetch.offset_for_timestamp import OffsetForTimestamp
 from aquifer_manager.domain.fetch.reader_pool import ReaderPool
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.fetch.segment_lookup import SegmentLookup
-from aquifer_manager.domain.fetch.segment_runs import RunLookup
 from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
-from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.view import CopyLag
 from aquifer_manager.domain.ports import IndexSource
 from aquifer_manager.domain.quota import ByteQuota
@@ -169,7 +168,7 @@ class Manager:
         stack.push_async_callback(brokers.close)
         batched = BatchedBrokers(brokers, clock=clock)
         stack.push_async_callback(batched.close)
-        summaries = SummaryLookup(metadata)
+        capabilities = MetadataCapabilities.of(metadata)
         indexes = await stack.enter_async_context(
             DiskIndexCache(
                 storage,
@@ -187,6 +186,7 @@ class Manager:
             metadata,
             storage,
             stack.enter_context(store),
+            generations=capabilities.generations,
             clock=clock,
             unused_for_s=settings.remote_index_unused_ms / 1000,
         )
@@ -199,7 +199,7 @@ class Manager:
             metadata,
             batched,
             failures,
-            summaries=summaries,
+            capabilities=capabilities,
             indexes=remote_indexes,
             clock=clock,
             telemetry=self._telemetry,
@@ -404,7 +404,7 @@ class Manager:
             storage,
             SegmentLookup(finder, clock=clock, ttl_s=settings.segment_lookup_ttl_ms / 1000),
             AbortedTransactions(finder, indexes),
-            runs=RunLookup(metadata, finder),
+            finder=finder,
             indexes=remote_indexes,
             pool=pool,
             quota=ByteQuota(

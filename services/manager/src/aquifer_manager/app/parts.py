@@ -6,11 +6,11 @@ from dataclasses import replace
 from functools import partial
 from typing import IO
 
-from aquifer_core.capabilities.segment_replacement import SegmentReplacement
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.runtime.backoff import Backoff
 
+from aquifer_manager.app.capabilities import MetadataCapabilities
 from aquifer_manager.domain.copy.leader_repairs import LeaderRepairs
 from aquifer_manager.domain.copy.rate_limits import CopyRateLimits
 from aquifer_manager.domain.copy.segment_copy import SegmentCopy
@@ -71,7 +71,7 @@ class PartsFactory:
         brokers: BatchedBrokers,
         failures: DeletionFailures,
         *,
-        summaries: SummaryLookup,
+        capabilities: MetadataCapabilities,
         indexes: RemoteIndexes,
         clock: Clock,
         telemetry: Telemetry,
@@ -88,7 +88,8 @@ class PartsFactory:
         self._metadata = metadata
         self._brokers = brokers
         self._failures = failures
-        self._summaries = summaries
+        self._replacement = capabilities.replacement
+        self._summaries = SummaryLookup(metadata, capabilities.summaries)
         self._indexes = indexes
         self._clock = clock
         self._telemetry = telemetry
@@ -99,7 +100,7 @@ class PartsFactory:
         )
         self._registry = Registry(lease_ms=settings.lease_ms, clock=clock)
         self._pauses = PausedTasks(
-            metadata,
+            capabilities.pauses,
             clock=clock,
             fresh_for_s=max(settings.task_interval_ms / 1000, _PAUSES_FRESH_S),
         )
@@ -108,7 +109,7 @@ class PartsFactory:
             self._registry,
             brokers,
             metadata,
-            summaries,
+            self._summaries,
             indexes,
             declare_starts=declare_starts,
             new_leaders=self._new_leaders,
@@ -197,7 +198,7 @@ class PartsFactory:
 
     def _rewrites(self) -> RewriteTask | None:
         settings, clock, metadata = self._settings, self._clock, self._metadata
-        if not isinstance(metadata, SegmentReplacement):
+        if self._replacement is None:
             return None
         quota = ByteQuota(
             settings.rewrite_max_bytes_per_second, reason=ErrorReason.COPY_QUOTA, clock=clock
@@ -206,7 +207,7 @@ class PartsFactory:
             registry=self._registry,
             inputs=Inputs(self._storage, quota, clock),
             replacer=Replacer(
-                metadata, self._storage, self.deletion, self._indexes, self._require_store
+                self._replacement, self._storage, self.deletion, self._indexes, self._require_store
             ),
             scratch=self.scratch_file,
             buffer_bytes=settings.compaction_buffer_bytes,

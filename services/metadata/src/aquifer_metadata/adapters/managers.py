@@ -110,7 +110,7 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
     async def record_deletions(
         self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """See `BulkDeletion`; rejected while the cluster uses the metadata topic."""
+        """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
         await self._ownership.check([topic_id_partition], write=True)
         return await super().record_deletions(topic_id_partition, ids, step)
 

@@ -3,6 +3,8 @@
 from collections.abc import AsyncIterator
 
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
+from aquifer_core.capabilities.partition_summary import PartitionSummaries
+from aquifer_core.capabilities.task_pauses import TaskPauses
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_rpc import convert
 
@@ -20,8 +22,11 @@ class RemoteLogHistoryServicer(RemoteLogMetadataServicer):
         manager: RemoteLogMetadataManager,
         history: RemoteLogHistory,
         ownership: SegmentOwnership | None = None,
+        *,
+        summaries: PartitionSummaries,
+        pauses: TaskPauses,
     ) -> None:
-        super().__init__(manager, ownership)
+        super().__init__(manager, ownership, summaries=summaries, pauses=pauses)
         self._history = history
 
     async def GetHighestOffsetForEpoch(

@@ -10,15 +10,12 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     RemoteLogMetadataServiceServicer,
 )
 from aquifer_core.bounds import services as bounds
-from aquifer_core.capabilities.bulk_deletion import BulkDeletion, DeletionStep
-from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.capabilities.partition_summary import PartitionSummaries
-from aquifer_core.capabilities.segment_listings import segments_from
-from aquifer_core.capabilities.segment_run import SegmentRuns
 from aquifer_core.capabilities.task_pauses import TaskPauses
 from aquifer_core.cluster_metadata.database_position import RECOVERY_HEADER
 from aquifer_core.concurrency.fan_out import gather_all
-from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
+from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -41,7 +38,7 @@ aborted transactions.
 
 
 class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
-    """Serves any RemoteLogMetadataManager.
+    """Serves a RemoteLogMetadataManager, with the summaries of its partitions and the pauses of their tasks.
 
     `on_partly_deleted` gets each new segment that begins below its log's start, and that start.
     """
@@ -49,9 +46,16 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     on_partly_deleted: Callable[[RemoteLogSegmentMetadata, int], Awaitable[None]] | None = None
 
     def __init__(
-        self, manager: RemoteLogMetadataManager, ownership: SegmentOwnership | None = None
+        self,
+        manager: RemoteLogMetadataManager,
+        ownership: SegmentOwnership | None = None,
+        *,
+        summaries: PartitionSummaries,
+        pauses: TaskPauses,
     ) -> None:
         self._manager = manager
+        self._summaries = summaries
+        self._pauses = pauses
         self._ownership = ownership
 
     async def _check_owned(self, *partitions: TopicIdPartition, write: bool = False) -> None:
@@ -128,8 +132,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         tip = await self._owned(request.topic_id_partition, write=True)
         await self._check_name_unless_stored(tip)
         return pb.RecordSegmentDeletionsResponse(
-            is_recorded=isinstance(self._manager, BulkDeletion)
-            and await self._manager.record_deletions(tip, ids, step)
+            is_recorded=await self._manager.record_deletions(tip, ids, step)
         )
 
     async def RecordSegmentChanges(
@@ -195,7 +198,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     ) -> AsyncIterator[pb.ListRemoteLogSegmentsResponse]:
         tip, leader_epoch = await self._owned(request.topic_id_partition), _leader_epoch(request)
         segments = (
-            segments_from(self._manager, tip, request.from_start_offset)
+            self._manager.list_remote_log_segments_from(tip, request.from_start_offset)
             if leader_epoch is None
             else self._manager.list_remote_log_segments(tip, leader_epoch)
         )
@@ -223,8 +226,6 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def GetSegmentRun(
         self, request: pb.GetSegmentRunRequest, context: object
     ) -> pb.GetSegmentRunResponse:
-        if not isinstance(self._manager, SegmentRuns):
-            raise PreconditionError("the metadata backend does not support segment runs")
         run = await self._manager.segment_run(
             await self._owned(request.topic_id_partition),
             request.leader_epoch,
@@ -278,7 +279,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         if not request.with_leader_epoch:
             offset = await self._manager.earliest_log_offset(tip)
             return pb.GetEarliestLogOffsetResponse(offset=offset)
-        start = await recorded_log_start(self._manager, tip)
+        start = await self._manager.recorded_log_start(tip)
         if start is None:
             return pb.GetEarliestLogOffsetResponse()
         return pb.GetEarliestLogOffsetResponse(offset=start.offset, leader_epoch=start.leader_epoch)
@@ -289,7 +290,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         tip = await self._owned(request.topic_id_partition, write=True)
         await self._check_name_unless_stored(tip)
         offset, epoch = request.offset, request.leader_epoch
-        if request.HasField("replaces") and isinstance(self._manager, LogStarts):
+        if request.HasField("replaces"):
             await self._manager.replace_log_start(tip, request.replaces, offset, epoch)
         else:
             await self._manager.update_earliest_log_offset(tip, offset, epoch)
@@ -312,11 +313,9 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def SummarizePartitions(
         self, request: pb.SummarizePartitionsRequest, context: object
     ) -> pb.SummarizePartitionsResponse:
-        if not isinstance(self._manager, PartitionSummaries):
-            raise PreconditionError("the metadata backend does not support partition summaries")
         asked = summaries_from_request(request)
         await self._check_owned(*(tip for tip, _ in asked))
-        summaries = await self._manager.partition_summaries(asked)
+        summaries = await self._summaries.partition_summaries(asked)
         return pb.SummarizePartitionsResponse(
             partitions=[
                 summary_to_pb(summary, known)
@@ -327,24 +326,20 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
     async def UpdateTaskPauses(
         self, request: pb.UpdateTaskPausesRequest, context: object
     ) -> pb.UpdateTaskPausesResponse:
-        pauses = self._pauses()
         targets = convert.pause_targets_from_pb(request.partitions, request.topics)
         if request.resume:
-            await pauses.resume_tasks(targets)
+            await self._pauses.resume_tasks(targets)
         else:
-            await pauses.pause_tasks(targets, paused_by=request.paused_by, reason=request.reason)
+            await self._pauses.pause_tasks(
+                targets, paused_by=request.paused_by, reason=request.reason
+            )
         return pb.UpdateTaskPausesResponse()
 
     async def ListTaskPauses(
         self, request: pb.ListTaskPausesRequest, context: object
     ) -> AsyncIterator[pb.ListTaskPausesResponse]:
-        async for page in in_pages(self._pauses().list_task_pauses()):
+        async for page in in_pages(self._pauses.list_task_pauses()):
             yield pb.ListTaskPausesResponse(pauses=map(convert.task_pause_to_pb, page))
-
-    def _pauses(self) -> TaskPauses:
-        if not isinstance(self._manager, TaskPauses):
-            raise PreconditionError("the metadata backend does not support pauses")
-        return self._manager
 
     async def WatchPartition(
         self, request: pb.WatchPartitionRequest, context: object

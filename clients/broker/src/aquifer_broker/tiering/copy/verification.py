@@ -12,7 +12,6 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 import structlog
-from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
@@ -129,7 +128,9 @@ class Verification:
         log = self._log
         if log.log_start_offset >= end_offset:
             return []
-        listing = segments_from(self._ports.metadata, log.topic_id_partition, from_offset)
+        listing = self._ports.metadata.list_remote_log_segments_from(
+            log.topic_id_partition, from_offset
+        )
         async with self._ports.lookups, asyncio.timeout(_LISTING_S), closing(listing) as segments:
             finished = [
                 segment

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 import structlog
-from aquifer_core.capabilities.log_start import recorded_log_start
 from aquifer_core.errors import (
     CorruptDataError,
     CorruptIndexError,
@@ -190,7 +189,7 @@ class LogRestoration:
         if last_epoch is None or (remote.recorded_start or 0) <= log.log_end_offset:
             return remote
         async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
-            recorded = await recorded_log_start(self._metadata, log.topic_id_partition)
+            recorded = await self._metadata.recorded_log_start(log.topic_id_partition)
         if recorded is None or recorded.leader_epoch is None or recorded.leader_epoch >= last_epoch:
             return remote
         return replace(remote, recorded_start=log.log_start_offset)

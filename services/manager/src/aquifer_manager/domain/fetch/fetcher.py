@@ -28,8 +28,8 @@ from aquifer_manager.domain.fetch.aborted_transactions import AbortedTransaction
 from aquifer_manager.domain.fetch.plan import FetchRequest
 from aquifer_manager.domain.fetch.progress import FetchProgress, Piece
 from aquifer_manager.domain.fetch.reader_pool import ReaderPool
+from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.fetch.segment_lookup import SegmentLookup
-from aquifer_manager.domain.fetch.segment_runs import RunLookup
 from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
@@ -48,7 +48,7 @@ class FetchService:
         lookup: SegmentLookup,
         transactions: AbortedTransactions,
         *,
-        runs: RunLookup,
+        finder: SegmentFinder,
         indexes: RemoteIndexes,
         pool: ReaderPool,
         quota: ByteQuota,
@@ -59,7 +59,7 @@ class FetchService:
         self._storage = storage
         self._lookup = lookup
         self._transactions = transactions
-        self._runs = runs
+        self._finder = finder
         self._indexes = indexes
         self._pool = pool
         self._quota = quota
@@ -222,7 +222,7 @@ class FetchService:
     async def _plan_once(self, request: FetchRequest) -> FetchPlan | None:
         # With a quota, every read must go through the manager.
         if request.reach_bytes > 0 and not self._quota_of(request).is_limited:
-            run = await self._runs.find(request)
+            run = await self._finder.run(request)
             if run is not None:
                 return await self._plan_of_run(request, run)
         return await self._plan_one_read(request)

@@ -91,7 +91,30 @@ class SegmentFinder:
         return await self._answer(tip, ask, look)
 
     async def run(self, request: FetchRequest) -> SegmentRun | None:
-        """Find a run (see `SegmentRuns`) in the local index; None if metadata must be queried."""
+        """Finds a reader's next segments in the local index, or else in metadata.
+
+        Nothing is cached, because the absence of a transaction index can go stale; see `AbortedTransactions`.
+
+        Returns:
+            None if metadata does not respond, and the index may still serve single reads.
+        """
+        if (run := await self._indexed_run(request)) is not None:
+            return run
+        tip = request.topic_id_partition
+
+        def ask() -> Awaitable[SegmentRun]:
+            return self._metadata.segment_run(
+                tip, request.leader_epoch, request.fetch_offset, request.reach_bytes
+            )
+
+        def look(index: RemoteIndex) -> None:
+            if index.start_offset is None:
+                raise _NotIndexedError
+
+        return await self._answer(tip, ask, look)
+
+    async def _indexed_run(self, request: FetchRequest) -> SegmentRun | None:
+        """Finds a run in the local index; None if metadata must be queried."""
         tip = request.topic_id_partition
         if request.fresh:
             self._indexes.mark_stale(tip, request.fetch_offset)
@@ -146,18 +169,6 @@ class SegmentFinder:
             )
 
         return await self._answer(tip, lambda: self._with_transactions(tip, lineage, offset), look)
-
-    async def hint[T](self, tip: TopicIdPartition, ask: Callable[[], Awaitable[T]]) -> T | None:
-        """Makes a best-effort metadata lookup.
-
-        Returns None if metadata does not respond and an index can serve the read.
-        """
-
-        def look(index: RemoteIndex) -> None:
-            if index.start_offset is None:
-                raise _NotIndexedError
-
-        return await self._answer(tip, ask, look)
 
     async def _with_transactions(
         self, tip: TopicIdPartition, lineage: Sequence[LeaderEpochEntry], offset: int

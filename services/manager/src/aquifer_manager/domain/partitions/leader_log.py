@@ -5,7 +5,6 @@ from contextlib import suppress
 from typing import Final
 
 import structlog
-from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
 from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.errors import AquiferError, NotLeaderError, StaleLeaderEpochError
 from aquifer_core.ids import TopicIdPartition
@@ -237,8 +236,7 @@ class LeaderLogs:
             recorded=recorded,
             log_start_offset=offset,
         )
-        if isinstance(self._metadata, LogStarts):
-            await self._metadata.replace_log_start(tip, recorded, offset, assignment.leader_epoch)
+        await self._metadata.replace_log_start(tip, recorded, offset, assignment.leader_epoch)
 
     async def _adopt_abandoned(self, assignment: Assignment) -> None:
         """Schedule the rollback of copies that another manager abandoned.
@@ -340,7 +338,7 @@ async def find_recorded_log_start(
         return None
     if offset <= log.log_start_offset:
         return log.log_start_offset
-    start = await recorded_log_start(metadata, tip)
+    start = await metadata.recorded_log_start(tip)
     if start is None:
         return None
     return max(start.within(log.leader_epochs, log.log_end_offset), log.log_start_offset)

@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator
 from typing import Final
 
-from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
@@ -23,7 +22,7 @@ async def listed_segments(
         AquiferError: metadata did not respond.
     """
     try:
-        async with closing(segments_from(metadata, tip, start_offset)) as listing:
+        async with closing(metadata.list_remote_log_segments_from(tip, start_offset)) as listing:
             async for segment in listing:
                 yield segment
     except RemoteResourceNotFoundError as error:

@@ -17,11 +17,12 @@ _PER_CALL: Final = 500
 class SummaryLookup:
     """Announces leaders and reads summaries; concurrent runs share a call."""
 
-    def __init__(self, metadata: RemoteLogMetadataManager) -> None:
+    def __init__(
+        self, metadata: RemoteLogMetadataManager, summaries: PartitionSummaries | None
+    ) -> None:
+        """`summaries` is None if the metadata plugin has none."""
         self._metadata = metadata
-        self._summaries: PartitionSummaries | None = (
-            metadata if isinstance(metadata, PartitionSummaries) else None
-        )
+        self._summaries = summaries
         self._leaders: RequestBatcher[tuple[TopicIdPartition, int], None] = RequestBatcher(
             self._announce, most_together=_PER_CALL, is_of_one=_is_of_one
         )

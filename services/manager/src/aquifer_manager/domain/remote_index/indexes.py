@@ -14,8 +14,6 @@ from typing import Final
 
 import structlog
 from aquifer_core.capabilities.partition_summary import PartitionSummaries
-from aquifer_core.capabilities.segment_listings import segments_from
-from aquifer_core.capabilities.segment_replacement import SegmentReplacement
 from aquifer_core.errors import AquiferError, CorruptIndexError
 from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
 from aquifer_core.ids import TopicIdPartition
@@ -56,7 +54,8 @@ _MAX_SWEEPS: Final = 360
 class RemoteIndexes:
     """The local remote indexes of this manager's partitions.
 
-    An index that is not used for `unused_for_s` is deleted.
+    An index that is not used for `unused_for_s` is deleted. Indexes are compared with the summaries of
+    `generations` to find segments that have been replaced; it is None if the metadata plugin replaces none.
     """
 
     def __init__(
@@ -65,6 +64,7 @@ class RemoteIndexes:
         storage: RemoteStorageManager,
         store: RemoteIndexStore,
         *,
+        generations: PartitionSummaries | None,
         clock: Clock,
         unused_for_s: float,
     ) -> None:
@@ -73,10 +73,7 @@ class RemoteIndexes:
         self._store = store
         self._clock = clock
         self._unused_for_s = unused_for_s
-        can_replace = isinstance(metadata, SegmentReplacement)
-        self._summaries = (
-            metadata if can_replace and isinstance(metadata, PartitionSummaries) else None
-        )
+        self._generations = generations
         self._partitions: dict[TopicIdPartition, IndexedPartition] = {}
         self._behind: dict[TopicIdPartition, None] = {}
         # When each index that is compared at every interval was last read or changed.
@@ -178,7 +175,7 @@ class RemoteIndexes:
         if not partition.is_ready:
             return False
         return (
-            self._summaries is None
+            self._generations is None
             or self._clock.monotonic_s() - partition.compared_s < _COMPARED_FOR_S
         )
 
@@ -244,11 +241,12 @@ class RemoteIndexes:
 
     async def _follow_replacements(self) -> None:
         now_s = self._clock.monotonic_s()
-        if self._summaries is None or not (due := self._due_for_comparison(now_s)):
+        if self._generations is None or not (due := self._due_for_comparison(now_s)):
             return
         try:
             async with asyncio.timeout(_TURN_S):
-                for partition, generation in await changed_generations(self._summaries, due, now_s):
+                changed = await changed_generations(self._generations, due, now_s)
+                for partition, generation in changed:
                     await self._cut_replaced(partition, generation, now_s)
         except (AquiferError, TimeoutError) as error:
             logger.debug("remote_indexes_not_compared", error=repr(error))
@@ -374,7 +372,8 @@ class RemoteIndexes:
 
     async def _next_start(self, tip: TopicIdPartition, wanted: Coverage, offset: int) -> int:
         """Start of the lineage's next segment after a gap."""
-        async with closing(segments_from(self._metadata, tip, offset + 1)) as listing:
+        listing = self._metadata.list_remote_log_segments_from(tip, offset + 1)
+        async with closing(listing):
             async for segment in listing:
                 if (
                     segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED

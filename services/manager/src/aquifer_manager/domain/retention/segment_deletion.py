@@ -3,8 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 
 import structlog
-from aquifer_core.capabilities.bulk_deletion import BulkDeletion, DeletionStep
-from aquifer_core.capabilities.partition_erasure import PartitionErasure
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.errors import (
     AquiferError,
     InvalidStateTransitionError,
@@ -110,11 +109,10 @@ class SegmentDeletion:
     async def delete_remains(
         self, partition: TopicIdPartition, *, superseded: bool = False
     ) -> None:
-        """Deletes a partition's objects that metadata does not list, as `PartitionErasure` describes."""
-        if isinstance(self._storage, PartitionErasure):
-            if self._require_store:
-                await self._require_store()
-            await self._storage.delete_remains(partition, superseded=superseded)
+        """Deletes a partition's objects that metadata does not list, as `RemoteStorageManager` describes."""
+        if self._require_store:
+            await self._require_store()
+        await self._storage.delete_remains(partition, superseded=superseded)
 
     async def finish(
         self,
@@ -173,9 +171,7 @@ class SegmentDeletion:
             leader_epoch=leader.leader_epoch if leader else None,
         )
         ids = [segment.segment_id.id for segment in segments]
-        return isinstance(self._metadata, BulkDeletion) and await self._metadata.record_deletions(
-            segments[0].topic_id_partition, ids, step
-        )
+        return await self._metadata.record_deletions(segments[0].topic_id_partition, ids, step)
 
     def _note_deleted(self, segment: RemoteLogSegmentMetadata, reason: str) -> None:
         topic = segment.topic_id_partition.topic

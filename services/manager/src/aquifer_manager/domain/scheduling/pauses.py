@@ -14,7 +14,7 @@ from aquifer_core.capabilities.task_pauses import (
 )
 from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteStorageUnavailableError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_core.runtime.streams import closing
 
@@ -29,14 +29,13 @@ _MAX_LOGGED_NAMES: Final = 20
 class PausedTasks:
     """Loads all pauses from metadata and caches them briefly.
 
-    Pauses are held in memory if metadata is unavailable or its plugin does not store them.
+    Pauses are held in memory if metadata is unavailable, or if `metadata` is None because its plugin does not
+    store them.
     """
 
-    def __init__(
-        self, metadata: RemoteLogMetadataManager, *, clock: Clock, fresh_for_s: float
-    ) -> None:
+    def __init__(self, metadata: TaskPauses | None, *, clock: Clock, fresh_for_s: float) -> None:
         """No run begins on cached pauses that are older than `fresh_for_s`."""
-        self._metadata = metadata if isinstance(metadata, TaskPauses) else None
+        self._metadata = metadata
         self._clock = clock
         self._fresh_for_s = fresh_for_s
         self._durable: dict[PauseTarget, TaskPause] = {}

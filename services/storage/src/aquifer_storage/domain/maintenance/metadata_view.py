@@ -1,12 +1,12 @@
 """What the storage service needs from the metadata service."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from typing import Protocol
 
-from aquifer_core.capabilities.bulk_deletion import BulkDeletion
+from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.cluster_metadata.trash import Disposal
-from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -14,7 +14,7 @@ from aquifer_storage.domain.maintenance.last_batch import LastBatch
 from aquifer_storage.domain.wal.keys import WalAddress
 
 
-class MetadataView(BulkDeletion, Protocol):
+class MetadataView(Protocol):
     """The calls to the metadata service. The contract of RemoteStoreService describes them in full."""
 
     async def binding(self) -> StoreBinding | None:
@@ -46,6 +46,11 @@ class MetadataView(BulkDeletion, Protocol):
 
     async def update(self, update: RemoteLogSegmentMetadataUpdate) -> None:
         """Move a segment to another state."""
+
+    async def record_deletions(
+        self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+    ) -> bool:
+        """Takes a step for many segments; see `RemoteLogMetadataManager.record_deletions`."""
 
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
         """Whether a segment is in COPY_SEGMENT_FINISHED."""

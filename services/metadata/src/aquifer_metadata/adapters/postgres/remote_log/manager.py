@@ -116,7 +116,6 @@ class PostgresRemoteLogMetadataManager(ports.RemoteLogMetadataManager):
     async def record_deletions(
         self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """Implements the capability `BulkDeletion`."""
         return await self._writes.record_deletions(topic_id_partition, ids, step)
 
     async def remote_log_segment_metadata(
