@@ -78,14 +78,11 @@ async def test_connecting_may_have_less_time_than_a_request(proxy):
 
 async def test_the_metadata_topic_replaces_a_forgotten_connection(proxy):
     async with grpc.aio.insecure_channel(CLOSED_ADDRESS) as unused:
-        log, route = (
-            KafkaLog(unused, SimpleNamespace(security={})),
-            (("127.0.0.1", proxy.port), False),
-        )
-        forgotten = await log._connect(route)
+        log, address = KafkaLog(unused, SimpleNamespace(security={})), ("127.0.0.1", proxy.port)
+        forgotten = await log._for_reads.connection(address)
         await proxy.forget()
         await eventually(lambda: not forgotten.connected())
-        assert (await log._connect(route)).connected()
+        assert (await log._for_reads.connection(address)).connected()
         await log.close()
 
 

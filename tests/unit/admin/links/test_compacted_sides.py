@@ -1,9 +1,9 @@
 """Each side of a link compacts by itself, and the comparison must still notice a lost record or a returned key."""
 
 import pytest
-from aquifer_admin.kafka.cluster import EARLIEST
 from aquifer_admin.links.batches import Batch
 from aquifer_admin.links.verification import Comparison, _Pair
+from aquifer_client.kafka.reads import EARLIEST
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.batches.records import Record, encode_batch
 

@@ -6,11 +6,12 @@ from types import SimpleNamespace as Row
 import pytest
 from aquifer_admin.kafka.cluster import Topic
 from aquifer_admin.links.batches import Cursor, keep_to_quotas
+from aquifer_client.kafka.reads import KafkaPartition
 from aquifer_core.errors import InvalidRequestError, UnavailableError
 from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_core.formats.message_shape import readable_response
 from aquifer_manager.adapters.links.reader import SourceReader
-from aquifer_manager.adapters.links.source import Login, Source, SourceLog, SourcePartition
+from aquifer_manager.adapters.links.source import Login, Source, SourceLog
 from aquifer_manager.domain.links.configs import LinkedConfigs, SourceConfig
 from kio.schema.errors import ErrorCode
 from kio.schema.list_groups.v4.response import ListGroupsResponse
@@ -61,12 +62,13 @@ class Brokers:
 
 async def read_by_link(brokers, **values):
     source = Source(Login({}), [], "source", 1)
-    source.ask, source.brokers = brokers.ask, brokers.brokers
+    source.ask = brokers.ask
+    source.brokers.update(brokers.brokers)
     quota = Row(charge=lambda _: 0, give_back=lambda _: None)
     context = Row(link=Row(max_bytes_per_second=0), quota=quota, broker_bytes=0)
     given = {"cleanup.policy": "compact"} | values
     configs = LinkedConfigs.of(SourceConfig(key, text, True) for key, text in given.items())
-    seen = SourceLog(SourcePartition("t", None, 0, LEADER, 0), 0, 1, 1)
+    seen = SourceLog(KafkaPartition("t", 0, None, LEADER, 0), 0, 1, 1)
     return bool(await SourceReader(context, source, seen, configs).read(0, 0))
 
 

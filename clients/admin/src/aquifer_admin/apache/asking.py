@@ -9,6 +9,14 @@ from uuid import UUID
 
 from aquifer.broker.v1.broker_log_service_pb2 import LogGrowth
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ReportedLog
+from aquifer_client.kafka.reads import (
+    EARLIEST,
+    EARLIEST_LOCAL,
+    LATEST,
+    LATEST_TIERED,
+    TOPIC_RESOURCE,
+    describe_configs,
+)
 from aquifer_core.bounds.console import CONSOLE_TOPIC_GROUPS
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
@@ -19,15 +27,7 @@ from confluent_kafka import KafkaError
 from aquifer_admin.apache.model import Asked
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.cluster.topic_settings import Setting, Source
-from aquifer_admin.kafka.cluster import (
-    EARLIEST,
-    EARLIEST_LOCAL,
-    LATEST,
-    TOPIC_RESOURCE,
-    KafkaCluster,
-    PartitionKey,
-    connect,
-)
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, connect
 from aquifer_admin.kafka.failures import refusal
 from aquifer_admin.kafka.groups import SHARE, Group, list_group_ids, read_groups
 from aquifer_admin.kafka.positions import GroupOffset, TopicPositions
@@ -35,7 +35,6 @@ from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 
-_LATEST_TIERED: Final = -5
 _SET_ON_TOPIC: Final = 1
 _SOURCES: Final = {
     _SET_ON_TOPIC: Source.TOPIC,
@@ -87,9 +86,9 @@ async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -
         if described.error_code == KafkaError.TOPIC_AUTHORIZATION_FAILED:
             raise refusal(f"topic {described.name!r}", described.error_code)
     existing = [topic for topic in response.topics if topic.topic_id and topic.partitions]
-    names = [topic.name for topic in existing]
+    names = [topic.name or "" for topic in existing]
     configs = await _ask_configs(cluster, names, _TIERING_KEYS if logs and topic is None else None)
-    topics = tuple(_topic(topic, configs.get(topic.name, ())) for topic in existing)
+    topics = tuple(_topic(topic, configs.get(topic.name or "", ())) for topic in existing)
     brokers = tuple(map(_broker, response.brokers))
     asked = Asked(
         snapshot=Snapshot(version=0, brokers=brokers, topics=topics),
@@ -152,14 +151,12 @@ async def ask_group_offsets(session: Session, topic: str) -> TopicPositions:
 
 async def ask_topic_settings(session: Session, topic: str) -> list[Setting]:
     """Lists the settings of a topic of the cluster at `--bootstrap`, by name."""
-    resource = {"resource_type": TOPIC_RESOURCE, "resource_name": topic, "configuration_keys": None}
     async with connect_to_apache(session, await session.metadata.snapshot()) as cluster:
         if cluster is None:
             raise PreconditionError("the settings of Apache Kafka's topics need --bootstrap")
-        response = await cluster.ask_any(
-            "describe_configs", resources=[resource], include_synonyms=True
+        [result] = await describe_configs(
+            cluster.ask_any, TOPIC_RESOURCE, [topic], include_synonyms=True
         )
-    [result] = response.results
     if result.error_code:
         raise refusal(f"topic {topic!r}", result.error_code)
     return sorted(map(_setting, result.configs), key=lambda setting: setting.name)
@@ -232,16 +229,16 @@ async def _ask_configs(
     cluster: KafkaCluster, names: Sequence[str], keys: Sequence[str] | None
 ) -> dict[str, list[Any]]:
     """Returns the configs that have a value, for each topic that the user may describe."""
-    wanted = {"resource_type": TOPIC_RESOURCE, "configuration_keys": keys}
-    resources = [wanted | {"resource_name": name} for name in names]
-    responses = await in_parallel(
-        cluster.ask_any("describe_configs", resources=resources[start : start + _TOPICS_AT_ONCE])
-        for start in range(0, len(resources), _TOPICS_AT_ONCE)
+    parts = await in_parallel(
+        describe_configs(
+            cluster.ask_any, TOPIC_RESOURCE, names[start : start + _TOPICS_AT_ONCE], keys
+        )
+        for start in range(0, len(names), _TOPICS_AT_ONCE)
     )
     return {
         result.resource_name: [config for config in result.configs if config.value is not None]
-        for response in responses
-        for result in response.results
+        for results in parts
+        for result in results
         if not result.error_code
     }
 
@@ -258,7 +255,7 @@ async def _ask_offsets(cluster: KafkaCluster, asked: Asked) -> None:
     answers = await asyncio.gather(
         cluster.offsets(led, EARLIEST),
         cluster.offsets(tiered, EARLIEST_LOCAL),
-        cluster.offsets(tiered, _LATEST_TIERED),
+        cluster.offsets(tiered, LATEST_TIERED),
         cluster.offsets(tiered, LATEST, committed=True),
         cluster.offsets(led, LATEST),
     )

@@ -4,10 +4,11 @@ from contextlib import suppress
 from typing import Annotated
 
 import typer
+from aquifer_client.kafka.reads import LATEST
 from aquifer_core.errors import AquiferError
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.kafka.cluster import LATEST, connect
+from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.kafka.commits import Commits, idle_group
 from aquifer_admin.kafka.consuming import Reader, Start, find_ranges
 from aquifer_admin.kafka.settings import ClientSettings

@@ -6,11 +6,12 @@ from pathlib import Path
 from typing import Annotated, Final
 
 import typer
+from aquifer_client.kafka.reads import EARLIEST, LATEST
 from aquifer_core.errors import AquiferError
 from rich.console import RenderableType
 
 from aquifer_admin.kafka import resets
-from aquifer_admin.kafka.cluster import EARLIEST, LATEST, PartitionKey, by_topic, connect
+from aquifer_admin.kafka.cluster import PartitionKey, by_topic, connect
 from aquifer_admin.kafka.failures import whole
 from aquifer_admin.kafka.group_copy import plan_copy
 from aquifer_admin.kafka.groups import (

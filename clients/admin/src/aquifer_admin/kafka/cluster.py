@@ -1,23 +1,17 @@
-"""Finds the brokers, and sends each request to the leader or coordinator that it concerns."""
+"""The command's view of a Kafka cluster: a `Router` whose answers are the command's values, errors and remedies."""
 
 import asyncio
-import itertools
-from collections import defaultdict
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Collection,
-    Iterable,
-    Mapping,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
+from aquifer_client.kafka import reads
 from aquifer_client.kafka.brokers import CLIENT_ID, Address, UnreachableError, address_text
+from aquifer_client.kafka.reads import BROKER_RESOURCE, TOPIC_RESOURCE, KafkaPartition
+from aquifer_client.kafka.router import AskAbout, Results, Router, RouterLimits
 from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT
 from aquifer_core.errors import (
     AquiferError,
@@ -26,7 +20,6 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     UnavailableError,
 )
-from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.text.escaping import shortened
 from confluent_kafka import KafkaError
 
@@ -38,21 +31,14 @@ from aquifer_admin.services.metadata import Snapshot
 
 if TYPE_CHECKING:
     from aquifer_client.kafka.wire import Connections
+    from kio.schema.errors import ErrorCode
 
 
 type PartitionKey = tuple[str, int]
-type Results[K, V] = dict[K, V | AquiferError]
 
-LATEST: Final = -1
-EARLIEST: Final = -2
-EARLIEST_LOCAL: Final = -4
-
-TOPIC_RESOURCE: Final = 2
-BROKER_RESOURCE: Final = 4
-_TRIED_AT_ONCE: Final = 3
+_LIMITS: Final = RouterLimits(max_tried_at_once=3, max_brokers_at_once=16)
 _NEW_TOPIC_S: Final = 1.0
 """Brokers learn of a topic shortly after its creation is confirmed."""
-_BACKOFF: Final = Backoff.between(0.05, 1.0)
 _NO_TOPIC: Final = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.TOPIC_EXCEPTION)
 
 
@@ -85,12 +71,8 @@ class Topic:
         return [(self.name, number) for number in sorted(set(wanted or self.leaders))]
 
 
-class KafkaCluster:
-    """The brokers behind one listener. Get it from `connect`.
-
-    Attributes:
-        brokers: the live brokers by id, as of the last metadata request.
-    """
+class KafkaCluster(Router):
+    """The brokers behind one listener. Get it from `connect`."""
 
     def __init__(
         self,
@@ -99,73 +81,23 @@ class KafkaCluster:
         timeout_s: float,
         hint: str,
     ) -> None:
-        self.timeout_s = timeout_s
-        self.brokers: dict[int, Address] = {}
-        self.cluster_id: str | None = None
-        self.ask = connections.ask
+        super().__init__(connections.ask, seeds, timeout_s, _LIMITS)
         self._security = connections.security
-        self._seeds = list(seeds)
         self._missing_topic_hint = hint
 
     def client_properties(self) -> dict[str, Any]:
         """What a librdkafka client needs to reach the same brokers."""
-        servers = dict.fromkeys((*self._seeds[:1], *self.brokers.values()))
+        servers = dict.fromkeys((*self.addresses()[:1], *self.brokers.values()))
         return self._security.librdkafka() | {
             "bootstrap.servers": ",".join(map(address_text, servers)),
             "allow.auto.create.topics": False,
             "client.id": CLIENT_ID,
         }
 
-    async def ask_any(self, request: str, **fields: Any) -> Any:
-        """Asks the broker that answered last; if that fails, the others, a few at a time."""
-        first, *others = dict.fromkeys((*self._seeds, *self.brokers.values()))
-        # Until one has answered, the first is no better than the others.
-        waves = [[first]] if self.brokers else []
-        rest = others if waves else [first, *others]
-        waves += [rest[at : at + _TRIED_AT_ONCE] for at in range(0, len(rest), _TRIED_AT_ONCE)]
-        failures: list[AquiferError] = []
-
-        async def ask(address: Address) -> tuple[Address, Any]:
-            return address, await self.ask(address, request, **fields)
-
-        for addresses in waves:
-            tasks = [asyncio.create_task(ask(address)) for address in addresses]
-            try:
-                for done in asyncio.as_completed(tasks):
-                    try:
-                        address, response = await done
-                    except AquiferError as error:
-                        failures.append(error)
-                    else:
-                        self._seeds = list(dict.fromkeys((address, *self._seeds)))
-                        return response
-            finally:
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
-        # What a broker said tells more than another's silence.
-        raise min(failures, key=lambda error: isinstance(error, UnreachableError))
-
-    async def describe(self, names: Iterable[str] | None) -> Any:
-        """The Metadata response for some topics, or all.
-
-        Asks once, and never creates a topic. Also updates `brokers`.
-        """
-        response = await self.ask_any(
-            "metadata",
-            topics=None
-            if names is None
-            else [{"name": name, "topic_id": None} for name in sorted(set(names))],
-            allow_auto_topic_creation=False,
-            include_topic_authorized_operations=False,
-        )
-        self.cluster_id = response.cluster_id
-        self.brokers = {broker.node_id: (broker.host, broker.port) for broker in response.brokers}
-        return response
-
     async def topics(self, names: Iterable[str]) -> Results[str, Topic]:
-        """Describes topics, each with its result or error. Like `describe`, it asks once."""
-        return {topic.name: self._topic(topic) for topic in (await self.describe(names)).topics}
+        """Describes topics, each with its result or error. It does not retry."""
+        response = await self.describe(sorted(set(names)))
+        return {topic.name or "": self._topic(topic) for topic in response.topics}
 
     async def topic(self, name: str) -> Topic:
         """Describes one topic, and retries while it is unavailable.
@@ -181,11 +113,8 @@ class KafkaCluster:
 
     async def topic_configs(self, name: str, *keys: str) -> dict[str, str]:
         """Some configs of a topic; none if the user may not read them."""
-        resource = {"resource_type": TOPIC_RESOURCE, "resource_name": name}
-        response = await self.ask_any(
-            "describe_configs", resources=[resource | {"configuration_keys": keys}]
-        )
-        return {config.name: config.value for config in response.results[0].configs if config.value}
+        [result] = await reads.describe_configs(self.ask_any, TOPIC_RESOURCE, [name], keys)
+        return {config.name: config.value for config in result.configs if config.value}
 
     async def broker_configs(self, broker_ids: Collection[int]) -> Results[int, dict[str, str]]:
         """Reads the effective configs of the live brokers among these.
@@ -194,15 +123,13 @@ class KafkaCluster:
         """
 
         async def ask(broker_id: int) -> dict[str, str] | AquiferError:
-            resource = {"resource_type": BROKER_RESOURCE, "resource_name": str(broker_id)}
-            resources = [resource | {"configuration_keys": None}]
+            ask_broker = partial(self.ask, self.brokers[broker_id])
             try:
-                response = await self.ask(
-                    self.brokers[broker_id], "describe_configs", resources=resources
+                [result] = await reads.describe_configs(
+                    ask_broker, BROKER_RESOURCE, [str(broker_id)]
                 )
             except AquiferError as error:
                 return error
-            [result] = response.results
             if result.error_code:
                 return refusal(f"the configs of broker {broker_id}", result.error_code)
             shown = (config for config in result.configs if config.value or config.is_sensitive)
@@ -233,27 +160,14 @@ class KafkaCluster:
         async def ask(
             leader: Address, led: list[PartitionKey]
         ) -> Results[PartitionKey, ListedOffset]:
-            topics = [
-                {
-                    "name": name,
-                    "partitions": [
-                        {"partition_index": number, "timestamp": timestamp_ms} for number in numbers
-                    ],
-                }
-                for name, numbers in by_topic(led).items()
-            ]
-            response = await self.ask(
-                leader, "list_offsets", replica_id=-1, isolation_level=int(committed), topics=topics
+            wanted = [KafkaPartition(*key) for key in sorted(led)]
+            rows = await reads.list_offsets(
+                partial(self.ask, leader), wanted, timestamp_ms, committed=committed
             )
-            return {
-                (topic.name, partition.partition_index): (
-                    refusal(f"{topic.name}-{partition.partition_index}", partition.error_code)
-                    if partition.error_code
-                    else ListedOffset(partition.offset, partition.timestamp)
-                )
-                for topic in response.topics
-                for partition in topic.partitions
-            }
+            return dict(
+                _outcome(partition, row.error_code, ListedOffset(row.offset, row.timestamp))
+                for partition, row in rows.items()
+            )
 
         return await self.at_leaders(partitions, ask)
 
@@ -263,85 +177,26 @@ class KafkaCluster:
         """
 
         async def ask(leader: Address, led: list[PartitionKey]) -> Results[PartitionKey, int]:
-            topics = [
-                {
-                    "topic": name,
-                    "partitions": [
-                        {"partition": n, "leader_epoch": epochs[name, n]} for n in numbers
-                    ],
-                }
-                for name, numbers in by_topic(led).items()
-            ]
-            response = await self.ask(
-                leader, "offset_for_leader_epoch", replica_id=-1, topics=topics
+            wanted = {KafkaPartition(*key): epochs[key] for key in sorted(led)}
+            rows = await reads.epoch_ends(partial(self.ask, leader), wanted)
+            return dict(
+                _outcome(partition, row.error_code, int(row.end_offset))
+                for partition, row in rows.items()
             )
-            return {
-                (topic.topic, partition.partition): (
-                    refusal(f"{topic.topic}-{partition.partition}", partition.error_code)
-                    if partition.error_code
-                    else partition.end_offset
-                )
-                for topic in response.topics
-                for partition in topic.partitions
-            }
 
         return await self.at_leaders(epochs, ask)
 
     async def at_leaders[V](
-        self,
-        partitions: Collection[PartitionKey],
-        ask: Callable[[Address, list[PartitionKey]], Awaitable[Results[PartitionKey, V]]],
+        self, partitions: Collection[PartitionKey], ask: AskAbout[PartitionKey, V]
     ) -> Results[PartitionKey, V]:
         """Calls `ask` with each leader and its partitions, and retries like `retrying`."""
-        return await self._routed(partitions, self._leaders, ask)
+        return await self.routed(partitions, self._leaders, ask)
 
     async def at_coordinators[V](
-        self,
-        groups: Collection[str],
-        ask: Callable[[Address, list[str]], Awaitable[Results[str, V]]],
+        self, groups: Collection[str], ask: AskAbout[str, V]
     ) -> Results[str, V]:
         """Calls `ask` with each coordinator and its groups, and retries like `retrying`."""
-        return await self._routed(groups, self._coordinators, ask)
-
-    async def retrying[K, V](
-        self, keys: Collection[K], attempt: Callable[[list[K]], Awaitable[Results[K, V]]]
-    ) -> Results[K, V]:
-        """Repeats an attempt with the keys that were unavailable, until the timeout has passed."""
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.timeout_s
-        results: Results[K, V] = {}
-        pending = list(keys)
-        for failures in itertools.count(1):
-            if pending:
-                results |= await _for_each(pending, attempt(pending))
-            pending = [key for key in pending if isinstance(results[key], UnavailableError)]
-            if not pending or loop.time() >= deadline:
-                break
-            await asyncio.sleep(_BACKOFF.delay_s(failures))
-        return results
-
-    async def _routed[K, V](
-        self,
-        keys: Collection[K],
-        locate: Callable[[list[K]], Awaitable[Results[K, Address]]],
-        ask: Callable[[Address, list[K]], Awaitable[Results[K, V]]],
-    ) -> Results[K, V]:
-        async def attempt(pending: list[K]) -> Results[K, V]:
-            results: Results[K, V] = {}
-            routes: defaultdict[Address, list[K]] = defaultdict(list)
-            for key, place in (await locate(pending)).items():
-                if isinstance(place, AquiferError):
-                    results[key] = place
-                else:
-                    routes[place].append(key)
-
-            async def ask_one(address: Address) -> None:
-                results.update(await _for_each(routes[address], ask(address, routes[address])))
-
-            await in_parallel(map(ask_one, routes))
-            return results
-
-        return await self.retrying(keys, attempt)
+        return await self.routed(groups, self._coordinators, ask)
 
     async def _leaders(self, partitions: list[PartitionKey]) -> Results[PartitionKey, Address]:
         topics = await self.topics(name for name, _ in partitions)
@@ -438,14 +293,12 @@ def group_subject(group: str) -> str:
     return f"group {shortened(group)!r}"
 
 
-async def _for_each[K, V](keys: list[K], results: Awaitable[Results[K, V]]) -> Results[K, V]:
-    """Gives every key a result. The failure of a request is the result of each of its keys."""
-    try:
-        found = await results
-    except AquiferError as error:
-        return dict.fromkeys(keys, error)
-    omitted = UnavailableError("a broker's response is incomplete; see its log")
-    return {key: found.get(key, omitted) for key in keys}
+def _outcome[V](
+    partition: KafkaPartition, code: ErrorCode, value: V
+) -> tuple[PartitionKey, V | AquiferError]:
+    """Pairs a partition's key with the value from its row of a response, or with the error for the row's code."""
+    name, number = partition.topic, partition.number
+    return (name, number), refusal(f"{name}-{number}", code) if code else value
 
 
 async def _snapshot(session: Session) -> Snapshot:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, Self
 
+from aquifer_client.kafka.reads import EARLIEST, LATEST
 from aquifer_core.errors import (
     AquiferError,
     DeadlineExceededError,
@@ -19,7 +20,7 @@ from aquifer_core.text.escaping import shell_arguments
 from confluent_kafka import KafkaError, KafkaException, Message, TopicPartition
 
 from aquifer_admin.kafka.clients import IDLE_S, PATIENCE, create_client
-from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, Topic
+from aquifer_admin.kafka.cluster import KafkaCluster, Topic
 from aquifer_admin.kafka.failures import client_failure, whole
 from aquifer_admin.kafka.library import LIBRARY
 from aquifer_admin.services.blocking import in_thread

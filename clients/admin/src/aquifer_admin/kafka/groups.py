@@ -6,19 +6,13 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from aquifer_client.kafka.brokers import Address, UnsupportedError
+from aquifer_client.kafka.reads import EARLIEST, LATEST
+from aquifer_client.kafka.router import Results
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from confluent_kafka import KafkaError
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.kafka.cluster import (
-    EARLIEST,
-    LATEST,
-    KafkaCluster,
-    PartitionKey,
-    Results,
-    by_topic,
-    group_subject,
-)
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, by_topic, group_subject
 from aquifer_admin.kafka.failures import extended, refusal, whole
 from aquifer_admin.output.progress import Progress, unobserved
 

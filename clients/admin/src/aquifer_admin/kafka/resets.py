@@ -4,16 +4,10 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from aquifer_client.kafka.reads import EARLIEST, LATEST
 from aquifer_core.errors import AquiferError, InvalidRequestError, RemoteResourceNotFoundError
 
-from aquifer_admin.kafka.cluster import (
-    EARLIEST,
-    LATEST,
-    KafkaCluster,
-    PartitionKey,
-    by_topic,
-    group_subject,
-)
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, by_topic, group_subject
 from aquifer_admin.kafka.failures import whole
 from aquifer_admin.kafka.groups import Group, new_group, read_groups, write_offsets
 

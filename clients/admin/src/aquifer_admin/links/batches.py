@@ -2,22 +2,23 @@
 
 import asyncio
 from collections import deque
-from datetime import timedelta
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from aquifer_client.kafka.brokers import Address
+from aquifer_client.kafka.reads import MAX_TIMESTAMP, KafkaPartition, fetch
+from aquifer_client.kafka.router import Results
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
 from confluent_kafka import KafkaError
 
-from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Results, Topic
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Topic
 from aquifer_admin.kafka.failures import refusal, whole
 
 _FETCH_BYTES: Final = 4 << 20
 _FIRST_WAIT_S: Final = 0.5
-_NEWEST: Final = -3
 _MAX_THROTTLED: Final = 100
 """A batch that is larger than a quota's whole window is never served."""
 
@@ -142,7 +143,9 @@ class Cursor:
         """
         if not self._is_compacted or fetched.last_stable_offset < self._end:
             return False
-        found = [await self.listed(timestamp) for timestamp in (self._timestamp_ms + 1, _NEWEST)]
+        found = [
+            await self.listed(timestamp) for timestamp in (self._timestamp_ms + 1, MAX_TIMESTAMP)
+        ]
         return not any(self._offset <= offset < self._end for offset in found)
 
     async def _fetch(self, leader: Address, _: list[PartitionKey]) -> Results[PartitionKey, Any]:
@@ -155,25 +158,18 @@ class Cursor:
         return {self._key: row} if row and (row.records or row.preferred_read_replica < 0) else {}
 
     async def _fetch_at(self, address: Address) -> Any:
-        (name, number), max_bytes = self._key, self._pace.max_bytes
-        asked = {
-            "partition": number,
-            "fetch_offset": self._offset,
-            "partition_max_bytes": max_bytes,
-        }
-        response = await self._cluster.ask(
-            address,
-            "fetch",
-            max_wait=timedelta(seconds=self._wait_s),
-            min_bytes=1,
-            max_bytes=max_bytes,
-            isolation_level=1,
-            topics=[{"topic_id": self._topic_id, "partitions": [asked]}],
-            forgotten_topics_data=(),
+        name, number = self._key
+        partition = KafkaPartition(name, number, self._topic_id)
+        fetched = await fetch(
+            partial(self._cluster.ask, address),
+            {partition: self._offset},
+            self._pace.max_bytes,
+            wait_s=self._wait_s,
+            committed=True,
         )
-        if response.error_code:
-            raise refusal(f"{name}-{number}", response.error_code)
-        return next((row for topic in response.responses for row in topic.partitions), None)
+        if fetched.error_code:
+            raise refusal(f"{name}-{number}", fetched.error_code)
+        return fetched.rows.get(partition)
 
     def _take(self, fetched: Any) -> None:
         if fetched.error_code:

@@ -7,11 +7,13 @@ from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
 from aquifer_client.kafka.probes import hides_groups
+from aquifer_client.kafka.reads import TOPIC_RESOURCE, describe_configs
+from aquifer_client.kafka.router import Results
 from aquifer_core.cluster_metadata.links import STORAGE_CONFIGS, equivalent_configs
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.kafka.cluster import TOPIC_RESOURCE, KafkaCluster, PartitionKey, Results
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey
 from aquifer_admin.kafka.failures import refusal
 from aquifer_admin.kafka.groups import Group, list_group_ids, new_group, read_groups, read_offsets
 
@@ -181,12 +183,8 @@ class GroupComparison:
 
 
 async def _configs(cluster: KafkaCluster, names: Sequence[str]) -> dict[str, Any]:
-    resources = [
-        {"resource_type": TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
-        for name in names
-    ]
-    response = await cluster.ask_any("describe_configs", resources=resources)
-    return {result.resource_name: result for result in response.results}
+    results = await describe_configs(cluster.ask_any, TOPIC_RESOURCE, names)
+    return {result.resource_name: result for result in results}
 
 
 def _meaning(value: str) -> Decimal | set[str]:

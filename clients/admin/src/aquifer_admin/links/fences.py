@@ -7,6 +7,7 @@ of an operator, which is never lifted.
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from aquifer_client.kafka.router import Results
 from aquifer_core.cluster_metadata.access import WILDCARD, PatternType, ResourceType
 from aquifer_core.cluster_metadata.links import fence_of
 from aquifer_core.errors import (
@@ -18,7 +19,7 @@ from aquifer_core.errors import (
 
 from aquifer_admin.access.acls import delete_acls, read_acls
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.kafka.cluster import KafkaCluster, Results
+from aquifer_admin.kafka.cluster import KafkaCluster
 from aquifer_admin.kafka.failures import whole
 from aquifer_admin.links.status import read_link
 from aquifer_admin.services.metadata import Metadata

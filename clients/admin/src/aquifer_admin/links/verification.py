@@ -7,13 +7,14 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final
 
+from aquifer_client.kafka.reads import EARLIEST, LATEST
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_decompression import open_batch
 from aquifer_core.formats.batches.records import Record
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, PartitionKey, Topic
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Topic
 from aquifer_admin.links.batches import Batch, Cursor, ExpiredError, Pace
 from aquifer_admin.output.progress import Progress, unobserved
 

@@ -9,11 +9,12 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
+from aquifer_client.kafka.reads import EARLIEST_LOCAL
 from aquifer_client.topic_metadata.records import Segment
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets
 
-from aquifer_admin.kafka.cluster import EARLIEST_LOCAL, KafkaCluster
+from aquifer_admin.kafka.cluster import KafkaCluster
 from aquifer_admin.kafka.settings import Security, parse_addresses, security_of
 from aquifer_admin.metadata_topic.moving import FINISHED, PartitionKey, SegmentKey, partition_key
 

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from aquifer_client.kafka.router import Results
 from aquifer_core.errors import (
     AquiferError,
     PreconditionError,
@@ -16,7 +17,7 @@ from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_admin.apache.asking import connect_to_apache
 from aquifer_admin.cluster.logs import describe_logs
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
-from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Results, connect
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, connect
 from aquifer_admin.kafka.groups import (
     SHARE,
     Group,

@@ -1,12 +1,13 @@
 """Finds out what a cluster hides from a user. Kafka's listings omit that silently, but a request by name is refused."""
 
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.access import CLUSTER_NAME, ResourceType
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.text.patterns import alternatives
+
+from aquifer_client.kafka.brokers import Ask
 
 SAMPLE: Final = "aquifer-link-probe"
 """Completes the start of a pattern to a name that no ACL has."""
@@ -15,7 +16,7 @@ _MAX_NAMES: Final = 1_000
 _ANY: Final = 1
 
 
-async def hides_groups(ask: Callable[..., Awaitable[Any]], pattern: str) -> bool:
+async def hides_groups(ask: Ask, pattern: str) -> bool:
     """Whether ListGroups may omit groups that match a pattern. It omits none for a user who may describe the cluster.
 
     `ask` sends a request to any broker.

@@ -1,46 +1,48 @@
-"""Reads and appends the metadata topic over aiokafka connections.
+"""Reads and appends the metadata topic with single Kafka requests.
 
-aiokafka's consumer would queue the end offset request of every lookup behind its long poll, so
-requests are sent directly. Leaders come from the metadata service, because a broker that is cut off
-from it still names itself.
+A consumer would queue the end offset request of every lookup behind its long poll. Leaders come from the metadata
+service and not from a `Router`, because a broker that is cut off from that service still names itself.
 """
 
 import asyncio
 from collections.abc import Sequence
 from contextlib import nullcontext
+from datetime import timedelta
 from functools import partial
-from typing import Any, Final
+from typing import Final
+from uuid import UUID
 
-from aiokafka.errors import KafkaError, for_code  # type: ignore[import-untyped]
-from aiokafka.protocol.fetch import FetchRequest  # type: ignore[import-untyped]
-from aiokafka.protocol.offset import OffsetRequest  # type: ignore[import-untyped]
-from aiokafka.protocol.produce import ProduceRequest  # type: ignore[import-untyped]
 from aquifer.metadata.v1.metadata_topic_service_pb2 import DescribeMetadataTopicRequest
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
-from aquifer_core.concurrency.keyed_locks import KeyedLocks
+from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.cluster import broker_from_pb, topic_from_pb
 from aquifer_rpc.telemetry import semconv
 from grpc.aio import Channel
+from kio.schema.errors import ErrorCode
 from opentelemetry import trace
 
-from aquifer_client.kafka.connection import ProbedConnection
+from aquifer_client.kafka import reads
+from aquifer_client.kafka.brokers import Address, UnreadableError, UnsupportedError, Untyped
+from aquifer_client.kafka.connection import CONNECTION_ERRORS, ConnectionPool
+from aquifer_client.kafka.reads import LATEST, KafkaPartition
 from aquifer_client.kafka_security import security_arguments
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.errors import not_ready
 
 _TRACER: Final = trace.get_tracer("aquifer_client")
-_TIMEOUT_MS: Final = 15_000
+_TIMEOUT_S: Final = 15.0
 _CONNECT_TIMEOUT_S: Final = 5.0
 _FETCH_BYTES: Final = 256 << 10
-_LATEST = _ALL_REPLICAS = _CONSUMER = -1
-
-type _Address = tuple[str, int]
-type _Route = tuple[_Address, bool]
-"""A broker's address, and whether the connection is for appends. They wait for replication, so they have their own."""
+_ALL_REPLICAS: Final = -1
+_NAMES_IN_SPANS: Final = {
+    "list_offsets": "OffsetRequest",
+    "fetch": "FetchRequest",
+    "produce": "ProduceRequest",
+}
 
 
 class KafkaLog:
@@ -58,9 +60,9 @@ class KafkaLog:
         self._config = config
         self._brokers: dict[int, BrokerInfo] = {}
         self._refreshing = asyncio.Lock()
-        self._connections: dict[_Route, Any] = {}
-        self._connecting: KeyedLocks[_Route] = KeyedLocks()
-        self._end_offsets: dict[_Address, RequestBatcher[int, tuple[int, int]]] = {}
+        # Appends wait for replication, so they have connections of their own.
+        self._for_reads, self._for_appends = _new_pool(config), _new_pool(config)
+        self._end_offsets: dict[Address, RequestBatcher[int, tuple[ErrorCode, int]]] = {}
 
     async def refresh(self, *, if_unknown: bool = False) -> None:
         """Load the topic's state and leaders."""
@@ -88,32 +90,39 @@ class KafkaLog:
 
     async def fetch(self, partition: int, offset: int) -> bytes:
         """Record batches from the one that contains an offset."""
-        topics = [(self._name, [(partition, offset, _FETCH_BYTES)])]
-        request = FetchRequest(0, 0, _FETCH_BYTES, 0, topics)
-        ((_, code, *_, batches),) = await self._send(self._leader(partition), request)
-        _check(partition, code)
-        if not batches:
+        wanted = self._partition(partition)
+        ask = partial(self._ask, self._leader(partition))
+        fetched = await reads.fetch(ask, {wanted: offset}, _FETCH_BYTES, wait_s=0, committed=False)
+        row = fetched.rows.get(wanted)
+        _check(partition, row.error_code if row else fetched.error_code)
+        if row is None or not row.records:
             raise not_ready(f"its partition {partition} returned no records at offset {offset}")
-        return bytes(batches)
+        return row.records
 
     async def append(self, partition: int, records: Sequence[Record]) -> int:
         """Append with acks=all and return the offset after the records."""
-        topics = [(self._name, [(partition, encode_batch(records))])]
-        request = ProduceRequest(None, _ALL_REPLICAS, _TIMEOUT_MS, topics)
-        ((_, code, base_offset, *_),) = await self._send(self._leader(partition), request)
-        _check(partition, code)
-        return int(base_offset) + len(records)
+        batch = {"index": partition, "records": encode_batch(records)}
+        response = await self._ask(
+            self._leader(partition),
+            "produce",
+            acks=_ALL_REPLICAS,
+            timeout=timedelta(seconds=_TIMEOUT_S),
+            topic_data=[{"name": self._partition(partition).topic, "partition_data": [batch]}],
+        )
+        [row] = response.responses[0].partition_responses
+        _check(partition, row.error_code)
+        return int(row.base_offset) + len(records)
 
     async def close(self) -> None:
         """Close all connections."""
-        if closing := [connection.close() for connection in self._connections.values()]:
-            await asyncio.wait(closing, timeout=1.0)
+        await gather_all(pool.close() for pool in (self._for_reads, self._for_appends))
 
-    @property
-    def _name(self) -> str:
-        return self.topic.name if self.topic else ""
+    def _partition(self, number: int) -> KafkaPartition:
+        if self.topic is None:
+            raise not_ready(f"its partition {number} has no leader")
+        return KafkaPartition(self.topic.name, number, UUID(bytes=self.topic.topic_id.raw))
 
-    def _leader(self, partition: int) -> _Address:
+    def _leader(self, partition: int) -> Address:
         info = self.topic.partition(partition) if self.topic else None
         if info is None or info.leader not in self._brokers:
             raise not_ready(f"its partition {partition} has no leader")
@@ -135,51 +144,41 @@ class KafkaLog:
         return endpoint.host, endpoint.port
 
     async def _list_offsets(
-        self, address: _Address, partitions: Sequence[int]
-    ) -> list[tuple[int, int]]:
-        topics = [(self._name, [(partition, _LATEST) for partition in set(partitions)])]
-        results = await self._send(address, OffsetRequest(_CONSUMER, 0, topics))
-        found = {partition: (code, offset) for partition, code, _, offset in results}
-        return [found[partition] for partition in partitions]
+        self, leader: Address, numbers: Sequence[int]
+    ) -> list[tuple[ErrorCode, int]]:
+        """Returns the error code and the high watermark of each partition, in order. A number may repeat."""
+        partitions = {number: self._partition(number) for number in set(numbers)}
+        rows = await reads.list_offsets(partial(self._ask, leader), partitions.values(), LATEST)
+        found = {partition.number: (row.error_code, row.offset) for partition, row in rows.items()}
+        return [found[number] for number in numbers]
 
-    async def _send(self, address: _Address, request: Any) -> Any:
-        """Sends a request for the topic, and returns the partitions of the response."""
-        name = semconv.METADATA_TOPIC_SPAN.name.format(request=type(request).__name__)
-        is_append = isinstance(request, ProduceRequest)
+    async def _ask(self, address: Address, request: str, **fields: Untyped) -> Untyped:
+        """Sends a request, in a span if the caller is traced."""
+        span_name = semconv.METADATA_TOPIC_SPAN.name.format(request=_NAMES_IN_SPANS[request])
         is_traced = trace.get_current_span().is_recording()
-        with _TRACER.start_as_current_span(name) if is_traced else nullcontext():
+        is_append = request == "produce"
+        pool = self._for_appends if is_append else self._for_reads
+        with _TRACER.start_as_current_span(span_name) if is_traced else nullcontext():
             try:
-                connection = await self._connect((address, is_append))
-                try:
-                    return (await connection.send(request)).topics[0][1]
-                except BaseException as error:
-                    # Later responses would wait behind this one. The consumer times out stalled reads.
-                    if is_append or not isinstance(error, asyncio.CancelledError):
-                        connection.close()
-                    raise
-            except (KafkaError, OSError) as error:
+                connection = await pool.connection(address)
+                # A lookup that gives up must not fail the others. The consumer times out stalled reads.
+                return await connection.ask(request, fields, close_if_cancelled=is_append)
+            except (*CONNECTION_ERRORS, UnreadableError, UnsupportedError) as error:
                 raise not_ready(
                     f"broker {address[0]}:{address[1]}: {error!r}; if it is running, check "
                     "remote.log.metadata.common.client.*"
                 ) from error
 
-    async def _connect(self, route: _Route) -> Any:
-        async with self._connecting.hold(route):
-            if route in self._connections and not self._connections[route].connected():
-                self._connections.pop(route).close()
-            if route not in self._connections:
-                connection = ProbedConnection(
-                    *route[0],
-                    client_id="aquifer-remote-log-metadata",
-                    request_timeout_ms=_TIMEOUT_MS,
-                    **security_arguments(self._config.security),
-                )
-                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
-                    await connection.connect()
-                self._connections[route] = connection
-            return self._connections[route]
+
+def _new_pool(config: TopicManagerConfig) -> ConnectionPool:
+    return ConnectionPool(
+        partial(security_arguments, config.security),
+        client_id="aquifer-remote-log-metadata",
+        request_timeout_s=_TIMEOUT_S,
+        connect_timeout_s=_CONNECT_TIMEOUT_S,
+    )
 
 
-def _check(partition: int, code: int) -> None:
+def _check(partition: int, code: ErrorCode) -> None:
     if code:
-        raise not_ready(f"its partition {partition} returned {for_code(code).__name__}")
+        raise not_ready(f"its partition {partition} returned {code.name.upper()}")

@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Annotated, Final
 
 import typer
+from aquifer_client.kafka.router import Results
 from aquifer_core.cluster_metadata.links import ACLS, GROUPS, QUOTAS, Check, LinkPatterns, named
 from aquifer_core.errors import AquiferError, PreconditionError, UnavailableError
 
 from aquifer_admin.commands.link import shared
-from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Results, connect
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, connect
 from aquifer_admin.kafka.failures import extended
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.links.access import compare_acls, compare_quotas

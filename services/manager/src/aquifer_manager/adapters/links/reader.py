@@ -145,6 +145,7 @@ class SourceReader:
         (metadata, storage), partition = self._context.parts.history, self._partition
         if offset > self._last_offset:
             epoch, epoch_end = await self._source.epoch_at(partition, offset, lowest_epoch)
+            assert partition.topic_id is not None  # A link copies only topics that have an id.
             where = TopicIdPartition(
                 KafkaUuid(partition.topic_id.bytes), partition.topic, partition.number
             )

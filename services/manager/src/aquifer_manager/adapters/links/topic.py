@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_client.kafka.reads import KafkaPartition
 from aquifer_core.cluster_metadata.links import Check
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.errors import AquiferError
@@ -13,7 +14,7 @@ from aquifer_core.text.escaping import shortened
 from aquifer_manager.adapters.links.failure import Failure
 from aquifer_manager.adapters.links.partition import PartitionCopy
 from aquifer_manager.adapters.links.parts import LinkContext
-from aquifer_manager.adapters.links.source import SourceLog, SourcePartition, SourceTopic
+from aquifer_manager.adapters.links.source import SourceLog, SourceTopic
 from aquifer_manager.domain.links.checklist import (
     Item,
     audited_loss,
@@ -131,7 +132,7 @@ class TopicCopy:
         elif not is_same:
             self._conflict = f"the source has created it again; {conflict_remedy(self.name)}"
 
-    def observe(self, logs: Mapping[SourcePartition, SourceLog | AquiferError], at_ms: int) -> None:
+    def observe(self, logs: Mapping[KafkaPartition, SourceLog | AquiferError], at_ms: int) -> None:
         """Takes the offsets that the source has listed after a time."""
         assert self.source is not None
         for partition, theirs in zip(self.partitions, self.source.partitions, strict=False):
