@@ -579,9 +579,12 @@ class HostedPartitions:
         if may_begin_again := has_left or (is_offline and config.presence.has_clients):
             self._logs.accept_loss(topic_id_partition)
         has_log = isinstance(self._hosted.get(key), Replica) or topic_id_partition in self.awaited
-        was_linked = isinstance(self._hosted.get(key), LinkedPartition) and not config.is_linked
-        if (config.is_coordinated and has_log) or was_linked:
-            # The topic was converted or promoted, so all records of this log are tiered.
+        tail_class = LinkedPartition if config.is_linked else CoordinatedPartition
+        has_other_tail = isinstance(hosted := self._hosted.get(key), CoordinatedPartition) and (
+            not config.is_coordinated or type(hosted) is not tail_class
+        )
+        if (config.is_coordinated and has_log) or has_other_tail:
+            # The topic has another kind now, and all records of this log are in the bucket.
             await self._remove(topic_id_partition)
         is_wanted = topic_id_partition in self._demanded or key in self._hosted
         has_readers = config.is_coordinated and is_wanted
