@@ -6,6 +6,7 @@ import re
 from contextlib import AsyncExitStack
 
 import pytest
+from aquifer_broker.hosting.reconciler import Reconciler
 from aquifer_broker.log import trash_keeper
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteResourceNotFoundError
@@ -244,7 +245,9 @@ async def test_a_store_that_is_older_than_the_trash_has_one(tmp_path, metadata_d
 
 
 @pytest.mark.wide
-async def test_a_broker_that_missed_tiering_going_off_and_on_copies_its_log_again(cluster):
+async def test_a_broker_that_missed_tiering_going_off_and_on_copies_its_log_again(
+    cluster, monkeypatch
+):
     await cluster.create("tiered")
     await cluster.tier("tiered")
     await cluster.tier("tiered")
@@ -252,13 +255,14 @@ async def test_a_broker_that_missed_tiering_going_off_and_on_copies_its_log_agai
     services = cluster.nodes[1].services
     log = services.logs.find("tiered", 0)
 
-    async def never_untiered(names, apply=services.partitions._apply_topics, **options):
-        await eventually(
-            lambda: cluster.nodes[1].view.topic("tiered").configs["remote.storage.enable"] == "true"
-        )
-        await apply(names, **options)
+    async def never_untiered(reconciler, due, apply=Reconciler._apply_topics, **options):
+        if reconciler._view is (view := cluster.nodes[1].view):
+            await eventually(
+                lambda: view.topic("tiered").configs["remote.storage.enable"] == "true"
+            )
+        await apply(reconciler, due, **options)
 
-    services.partitions._apply_topics = never_untiered
+    monkeypatch.setattr(Reconciler, "_apply_topics", never_untiered)
     await cluster.json("aquifer topics alter tiered --set remote.storage.enable=false")
     await cluster.until_trashed("tiered", 20)
     enable = "aquifer topics alter tiered --set remote.storage.enable=true"

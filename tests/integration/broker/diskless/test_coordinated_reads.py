@@ -150,7 +150,8 @@ async def topic(cluster):
 
 
 def keeper(cluster, node_id):
-    return cluster.nodes[node_id].services.partitions.catch_up_followed.__self__.of(0).logs
+    demand = cluster.nodes[node_id].services.partitions.demand
+    return demand._catch_up_followed.__self__.of(0).logs
 
 
 def copy_of(cluster, node_id, name):
@@ -672,7 +673,7 @@ async def test_a_copy_that_leaves_during_a_download_is_no_failure_of_the_store(
     copy, errors = topic.copy(topic.guest), []
     monkeypatch.setattr(telemetry, "READ_ERRORS", SimpleNamespace(add=lambda *a: errors.append(a)))
     source, [segment] = copy.log.diskless.source, copy.log.diskless.segments
-    cluster.nodes[topic.guest].services.partitions.discard_followed(copy, reopen=False)
+    keeper(cluster, topic.guest)._tails.discard(copy, reopen=False)
     await eventually(lambda: not copy.log.is_online)
 
     async def read(*_):

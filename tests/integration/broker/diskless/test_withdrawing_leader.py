@@ -31,7 +31,7 @@ async def test_a_record_with_acks_1_stays_with_its_leader(tmp_path, metadata_dsn
         await in_thread(lambda: produce(bootstrap(broker), "t", [b"kept"], acks=1))
         assert view.topic("t").partition(0).isr == (1, 2)
 
-        broker.services.partitions.lease.set_withdrawn(True)
+        broker._lease.set_withdrawn(True)
 
         await eventually(lambda: view.brokers[1].is_withdrawn)
         kept, idle = (view.topic(name).partition(0) for name in ("t", "idle"))

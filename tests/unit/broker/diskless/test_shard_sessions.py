@@ -10,6 +10,7 @@ from aquifer_broker.diskless.committer import ProduceOptions
 from aquifer_broker.diskless.coordinated.shards import ShardSessions
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter, WriteRequest
+from aquifer_broker.hosting.demand import Demand
 from aquifer_broker.hosting.tail_readers import TailReaders
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
@@ -90,7 +91,10 @@ class Broker:
         self.sessions = ShardSessions(
             SimpleNamespace(of=self.owners.__getitem__),
             view=view,
-            partitions=SimpleNamespace(add_listener=lambda _: None, readers=TailReaders()),
+            partitions=SimpleNamespace(
+                add_listener=lambda _: None, readers=TailReaders(), demand=Demand(view, None, None)
+            ),
+            tails=None,
             bootstrap=None,
             tasks=tasks,
             downloads=None,

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.hosting.components import Hosting
+from aquifer_broker.hosting.hosted_partitions import LeadershipListener
 from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
@@ -25,9 +26,10 @@ class Broker:
 
     def __init__(self, logs: LogManager) -> None:
         self.view = ClusterView()
-        self.partitions = HostedPartitions(
+        self.hosting = Hosting(
             node_id=1, view=self.view, logs=logs, defaults=LogConfig(), remote_storage=True
         )
+        self.partitions = self.hosting.partitions
         self.version = 0
 
     async def create(self, **configs: str) -> None:
@@ -59,7 +61,7 @@ class Broker:
 async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
     async with LogManager([tmp_path], broker_id=1, cluster_id="cluster") as logs:
         made = Broker(logs)
-        async with made.partitions.loop:
+        async with made.hosting.reconciler.loop:
             yield made
 
 
@@ -74,9 +76,9 @@ async def test_nothing_is_hosted_before_it_is_confirmed(broker: Broker) -> None:
     assert not await broker.partitions.wait_settled(0.01)
 
     chosen = awaited_in_order(broker)[3]
-    await broker.partitions.confirm(chosen)
+    await broker.partitions.awaited.confirm(chosen)
     await eventually(lambda: broker.hosted() == [3], WAIT_S)
-    await broker.partitions.confirm(chosen)
+    await broker.partitions.awaited.confirm(chosen)
 
     for each in broker.partitions.awaited.logs():
         broker.partitions.awaited.asked(each.topic_id_partition)
@@ -93,14 +95,14 @@ async def test_log_confirmed_during_topic_creation_is_hosted(
 
         def confirm_first(hosted: Partition) -> None:
             if hosted.topic_id_partition.partition == 1:
-                group.create_task(broker.partitions.confirm(first))
+                group.create_task(broker.partitions.awaited.confirm(first))
 
         broker.partitions.add_listener(
             LeadershipListener(on_hosted=confirm_first, on_stopped=lambda *_: None)
         )
         for each in others:
             await each.log.confirm_records()
-        await broker.partitions.confirm(others[0])
+        await broker.partitions.awaited.confirm(others[0])
         await eventually(lambda: len(broker.hosted()) == PARTITIONS, WAIT_S)
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.components import Hosting
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
@@ -42,12 +42,13 @@ async def test_leadership_change_during_log_load_is_applied(
 ) -> None:
     """Other topics may be applied first, and may be slow."""
     view = ClusterView()
-    partitions = HostedPartitions(node_id=1, view=view, logs=logs, defaults=LogConfig())
+    hosting = Hosting(node_id=1, view=view, logs=logs, defaults=LogConfig())
+    partitions = hosting.partitions
     changed, slow = tiered_topic("changed"), tiered_topic("slow")
     first = HeldCall(monkeypatch, "fsync", lambda path: "/changed-0/" in path)
     second = HeldCall(monkeypatch, "fsync", lambda path: "/slow-0/" in path)
     _update(view, changed, slow)
-    async with partitions.loop:
+    async with hosting.reconciler.loop:
         await first.wait_reached()
         if change == "deleted":
             _update(view, deleted=changed)

@@ -7,8 +7,10 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.hosting import hosted_partitions
-from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.hosting import reconciler
+from aquifer_broker.hosting.assignments import Assignments
+from aquifer_broker.hosting.components import Hosting
+from aquifer_broker.hosting.hosted_partitions import LeadershipListener
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.trash_keeper import TopicFates
@@ -26,9 +28,8 @@ def topic_of(name, count, **configs):
 class Broker:
     def __init__(self, logs):
         self.logs, self.view = logs, ClusterView("process")
-        self.partitions = HostedPartitions(
-            node_id=1, view=self.view, logs=logs, defaults=LogConfig()
-        )
+        self.hosting = Hosting(node_id=1, view=self.view, logs=logs, defaults=LogConfig())
+        self.partitions = self.hosting.partitions
         self.touched, self.reconfigured, self.reports = [], [], []
         self.partitions.add_listener(
             LeadershipListener(
@@ -61,7 +62,7 @@ async def broker(tmp_path):
     dirs = [tmp_path / "a", tmp_path / "b"]
     async with LogManager(dirs, broker_id=1, cluster_id="cluster") as logs:
         made = Broker(logs)
-        async with made.partitions.loop:
+        async with made.hosting.reconciler.loop:
             yield made
 
 
@@ -88,11 +89,11 @@ async def test_a_new_epoch_touches_its_partition_and_a_new_config_its_topic(brok
 async def test_a_delta_of_one_partition_examines_no_other(broker, monkeypatch):
     topic = topic_of("events", 5)
     await broker.apply(topic)
-    examined, current = set(), broker.partitions._current
+    examined, current = set(), Assignments.current
     monkeypatch.setattr(
-        broker.partitions,
-        "_current",
-        lambda tip, presence: examined.add(tip.partition) or current(tip, presence),
+        Assignments,
+        "current",
+        lambda self, tip, presence: examined.add(tip.partition) or current(self, tip, presence),
     )
     changed = {topic.topic_id: (replace(topic.partitions[3], leader_epoch=1),)}
     broker.view.apply(ClusterUpdate(version=2, changed_partitions=changed))
@@ -153,7 +154,7 @@ async def test_a_new_topic_does_not_wait_for_the_logs_of_a_deleted_one(tmp_path)
     old, new = topic_of("old", 64), topic_of("new", 1)
     async with LogManager([tmp_path], broker_id=1, cluster_id="c", ask_fates=ask_fates) as logs:
         broker = Broker(logs)
-        async with broker.partitions.loop:
+        async with broker.hosting.reconciler.loop:
             await broker.apply(old)
             broker.touched.clear()
             broker.partitions.add_listener(
@@ -179,11 +180,11 @@ async def test_constant_changes_of_other_topics_do_not_keep_a_deleted_one_closed
             retention = {"retention.ms": str(10**9 + broker.view.version)}
             change(topics=(replace(busy, configs={**busy.configs, **retention}),))
 
-    monkeypatch.setattr(hosted_partitions, "_HIDDEN_WAIT_S", 0.05)
+    monkeypatch.setattr(reconciler, "_HIDDEN_WAIT_S", 0.05)
     old, busy = topic_of("old", 1), topic_of("busy", 1)
     async with LogManager([tmp_path], broker_id=1, cluster_id="c", ask_fates=ask_fates) as logs:
         broker = Broker(logs)
-        async with broker.partitions.loop:
+        async with broker.hosting.reconciler.loop:
             await broker.apply(old, busy)
             broker.touched.clear()
             change(deleted_topic_ids=(old.topic_id,), hidden_topics=(replace(old, is_hidden=True),))

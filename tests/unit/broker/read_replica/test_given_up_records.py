@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.components import Hosting
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.tail.remote_only import TieredEnd
@@ -51,9 +51,10 @@ async def test_given_up_records_do_not_wait_for_the_store(tmp_path, tiered, is_k
     view, topic, source = ClusterView(), tiered_topic("orders"), Source()
     view.apply(ClusterUpdate(version=1, is_snapshot=True, topics=(topic,)))
     async with LogManager([tmp_path], broker_id=1, cluster_id="cluster") as logs:
-        hosting = HostedPartitions(node_id=1, view=view, logs=logs, defaults=LogConfig())
+        hosting = Hosting(node_id=1, view=view, logs=logs, defaults=LogConfig())
         partitions = SourcePartitions(
-            hosting,
+            hosting.partitions,
+            hosting.tails,
             node_id=1,
             view=view,
             source=source,
@@ -64,7 +65,7 @@ async def test_given_up_records_do_not_wait_for_the_store(tmp_path, tiered, is_k
         )
         source.is_up.set()
         assert await partitions.catch_up([topic.id_of(0)]) == []
-        hosted = hosting.get("orders", 0)
+        hosted = hosting.partitions.get("orders", 0)
         source.is_up.clear()
         if is_loading:
             source.tiered = source.tiered._replace(end_offset=33)

@@ -58,8 +58,8 @@ async def start_components(
     identity, peers = parts.peer_network(base.config, base.view, security, incarnation)
     coordinators = parts.coordinators(base, peers, parts.coordinated_markers(starting, base))
     transactions, hot = coordinators.transactions, HotTraffic()
-    await base.partitions.start()
-    await enter(base.partitions.loop)
+    await base.hosting.start()
+    await enter(base.hosting.reconciler.loop)
     remote = diskless = withdrawal = votes = replica = remote_log = None
     if plugins is not None and base.config.read_replica_of:
         from aquifer_broker.app.read_replica import start_read_replica  # noqa: PLC0415

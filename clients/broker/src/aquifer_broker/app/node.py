@@ -116,6 +116,7 @@ class BrokerNode:
         self._plugins: Plugins | None = None
         self._security: Security
         self._made_services: BrokerServices | None = None
+        self._lease: BrokerLease | None = None
         self._exclusion: Exclusion | None = None
         self._start_up: asyncio.Timeout | None = None
         self._running = AsyncExitStack()
@@ -195,7 +196,13 @@ class BrokerNode:
             await enter(claim)
         await self._security.start(starting, metadata.access, self.view)
         base = await parts.foundation(
-            starting, dynamic, clock=self._clock, view=self.view, metadata=metadata, logs=logs
+            starting,
+            dynamic,
+            clock=self._clock,
+            view=self.view,
+            metadata=metadata,
+            logs=logs,
+            is_withdrawing=self._is_withdrawing,
         )
         self.is_ready = partial(self._is_ready, logs, Rejoining(self.config.node_id, self.view))
         base = replace(base, metadata_channel=channel, is_ready=self._is_healthy)
@@ -307,6 +314,7 @@ class BrokerNode:
     async def _start_fitness_checks(
         self, starting: AsyncExitStack, components: Components, lease: BrokerLease
     ) -> None:
+        self._lease = lease
         components.services.replication.guard_withdrawals(lease)
         if components.withdrawal is not None:
             components.withdrawal.announce = lease.set_withdrawn
@@ -327,6 +335,9 @@ class BrokerNode:
             has_homes=partial(has_coordinated_topics, self.view),
         )
         await starting.enter_async_context(self._exclusion.loop)
+
+    def _is_withdrawing(self) -> bool:
+        return self._lease is not None and self._lease.is_withdrawing
 
     def _is_excluded(self) -> bool:
         return self._exclusion is not None and self._exclusion.is_active

@@ -27,6 +27,7 @@ from aquifer_broker.coordination.group_configs import GroupConfigs
 from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
+from aquifer_broker.hosting.components import Hosting
 from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.log.compaction.compactor import CleanerSettings
 from aquifer_broker.log.maintenance import LogManagerSettings
@@ -56,9 +57,14 @@ class Foundation:
     view: ClusterView
     metadata: ClusterMetadata
     logs: LogManager
-    partitions: HostedPartitions
+    hosting: Hosting
     metadata_channel: Channel | None = None
     is_ready: Callable[[], bool] = lambda: True
+
+    @property
+    def partitions(self) -> HostedPartitions:
+        """The registry of the hosted partitions."""
+        return self.hosting.partitions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,11 +118,12 @@ async def foundation(
     view: ClusterView,
     metadata: ClusterMetadata,
     logs: LogManager,
+    is_withdrawing: Callable[[], bool],
 ) -> Foundation:
     """Adds the hosted partitions, which are not started yet."""
     config, isr_updater = dynamic.current(), IsrUpdater(metadata)
     await starting.enter_async_context(isr_updater.loop)
-    partitions = HostedPartitions(
+    hosting = Hosting(
         node_id=config.node_id,
         view=view,
         logs=logs,
@@ -124,11 +131,12 @@ async def foundation(
         remote_storage=config.remote_storage_enabled,
         submit_isr=isr_updater.submit,
         max_lag_s=config.read(ReplicationSettings).max_lag_ms / 1000,
+        is_withdrawing=is_withdrawing,
     )
     dynamic.follow(lambda now: logs.limit_moves(now.log_move_max_bytes_per_s))
-    dynamic.follow(lambda now: partitions.update_defaults(now.log_defaults))
+    dynamic.follow(lambda now: hosting.reconciler.update_defaults(now.log_defaults))
     return Foundation(
-        config=config, clock=clock, view=view, metadata=metadata, logs=logs, partitions=partitions
+        config=config, clock=clock, view=view, metadata=metadata, logs=logs, hosting=hosting
     )
 
 
@@ -260,7 +268,7 @@ async def start_elections(starting: AsyncExitStack, base: Foundation) -> None:
     reporter = ReplicaReporter(
         node_id=config.node_id, view=base.view, logs=base.logs, metadata=base.metadata
     )
-    base.partitions.on_checked(reporter.loop.wake)
+    base.hosting.replicas.on_checked(reporter.loop.wake)
     starting.push_async_callback(reporter.send_last)
     await starting.enter_async_context(reporter.loop)
     if config.auto_leader_rebalance:

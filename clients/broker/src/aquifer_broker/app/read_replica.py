@@ -106,6 +106,7 @@ async def start_read_replica(
     await enter(log_ends.loop)
     partitions = SourcePartitions(
         base.partitions,
+        base.hosting.tails,
         node_id=config.node_id,
         view=base.view,
         source=source,
@@ -116,7 +117,7 @@ async def start_read_replica(
     )
     running.push_async_callback(partitions.close)
     await enter(partitions.loop)
-    base.partitions.catch_up_followed = partitions.catch_up
+    base.partitions.demand.register_follower(partitions.catch_up)
     # It offers no log to copy, but answers probes and `aquifer status`.
     logs = BrokerLogs(lambda _: None, storage)
     name, channels = (

@@ -86,7 +86,10 @@ class RemoteStorage:
             metadata=self.tiering.metadata,
             register=self.tiering.manager.register_wal_file,
             coordinated=CoordinatedPorts(
-                clients=clients, store=coordinated_store, bootstrap=self.tiering.bootstrap
+                clients=clients,
+                store=coordinated_store,
+                tails=base.hosting.tails,
+                bootstrap=self.tiering.bootstrap,
             ),
         )
         self.tiering.log_usages.cache = diskless.cache
@@ -113,7 +116,7 @@ class RemoteStorage:
         await running.enter_async_context(conversions)
         ranges = TieredRanges(await _connect_metadata(running, base))
         await running.enter_async_context(
-            LinkedLogs(ranges, base.partitions, self.tiering.bootstrap)
+            LinkedLogs(ranges, base.partitions, base.hosting.tails, self.tiering.bootstrap)
         )
         stores = {Sequencer.LEADER: store, Sequencer.BATCH_COORDINATOR: coordinated_store}
         storage = Dependency(

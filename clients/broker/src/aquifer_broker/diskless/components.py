@@ -37,6 +37,7 @@ from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter
 from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.hosting.replica import Replica
+from aquifer_broker.hosting.tail_host import TailHost
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.manager import LogManager
@@ -59,6 +60,7 @@ class CoordinatedPorts:
 
     clients: ShardClients
     store: WalStore
+    tails: TailHost
     bootstrap: RemoteBootstrap
 
 
@@ -124,6 +126,7 @@ class DisklessComponents:
                 coordinated.clients,
                 view=view,
                 partitions=partitions,
+                tails=coordinated.tails,
                 bootstrap=coordinated.bootstrap,
                 tasks=tasks,
                 downloads=downloads,

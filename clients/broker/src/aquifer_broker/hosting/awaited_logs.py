@@ -6,6 +6,8 @@ from dataclasses import dataclass
 
 from aquifer_core.ids import TopicIdPartition
 
+from aquifer_broker.hosting.backlog import Backlog, TopicKey
+from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 
 
@@ -22,7 +24,9 @@ class AwaitedLog:
 class AwaitedLogs:
     """Logs held offline, and whether remote storage has been queried for each."""
 
-    def __init__(self) -> None:
+    def __init__(self, backlog: Backlog, log_manager: LogManager) -> None:
+        self._backlog = backlog
+        self._log_manager = log_manager
         self._logs: dict[TopicIdPartition, AwaitedLog] = {}
         self._unasked: set[TopicIdPartition] = set()
         self._listeners: list[Callable[[], None]] = []
@@ -55,6 +59,29 @@ class AwaitedLogs:
         """Stops holding a log back. Idempotent."""
         self._logs.pop(topic_id_partition, None)
         self.asked(topic_id_partition)
+
+    async def confirm(self, awaited: AwaitedLog) -> None:
+        """Lets a log take its role, now that it has all that remote storage has. Idempotent.
+
+        Raises:
+            LogStorageError: Its log dir failed.
+        """
+        await awaited.log.confirm_records()
+        if awaited.is_leader:
+            awaited.log.checked_epoch = awaited.leader_epoch
+        partition = awaited.topic_id_partition
+        if partition in self._logs:
+            self._backlog.settled.clear()
+            self.discard(partition)
+            self._backlog.forget_applied(partition)
+            self._backlog.retry_topic(TopicKey(awaited.log.config.presence, partition.topic_id))
+
+    async def write_checkpoints(self) -> None:
+        """Writes the checkpoints of all logs. Call it after shortening an awaited log.
+
+        A stale recovery point would exempt that log's next records from crash recovery.
+        """
+        await self._log_manager.write_checkpoints()
 
     def asked(self, topic_id_partition: TopicIdPartition) -> None:
         """Records that remote storage was queried for a log, successfully or not. Idempotent."""

@@ -6,7 +6,7 @@ from aquifer_core.cluster_metadata.topology import PartitionInfo
 from aquifer_core.cluster_metadata.zones import zone_broker
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.hosting.partition import Partition, PartitionContext, Role
+from aquifer_broker.hosting.partition import LogKind, Partition, PartitionContext, Role
 from aquifer_broker.hosting.selector import RackConsumer
 from aquifer_broker.log.tail.log import Tail
 
@@ -21,6 +21,7 @@ class CoordinatedPartition(Partition):
         joined_epoch: The leader epoch that the journal has recorded and the tail has reached.
     """
 
+    kind = LogKind.COORDINATED
     log: Tail
 
     def __init__(self, log: Tail, info: PartitionInfo, context: PartitionContext) -> None:

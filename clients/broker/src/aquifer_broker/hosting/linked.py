@@ -3,7 +3,7 @@
 from aquifer_core.config.definitions import LONG_MAX
 
 from aquifer_broker.hosting.coordinated import CoordinatedPartition
-from aquifer_broker.hosting.partition import Role
+from aquifer_broker.hosting.partition import LogKind, Role
 
 
 class LinkedPartition(CoordinatedPartition):
@@ -12,6 +12,7 @@ class LinkedPartition(CoordinatedPartition):
     Its leader epoch is above those of its batches and its lineage, which are the source's.
     """
 
+    kind = LogKind.LINKED
     writes_batches = False
 
     def start(self, *, may_lead: bool) -> None:

@@ -4,16 +4,34 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, auto
+from typing import ClassVar
 
 from aquifer_core.cluster_metadata.topology import IsrChange, PartitionInfo, PartitionResult
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.hosting.selector import RackConsumer
 from aquifer_broker.log.base import Log
+from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.waiters import LogWaiters
 
 SubmitIsr = Callable[[IsrChange, Callable[[PartitionResult], None]], None]
+
+
+class LogKind(Enum):
+    """The kinds of hosted partition. Only a replica's log is on disk, and the others are tails."""
+
+    REPLICA = auto()
+    COORDINATED = auto()
+    LINKED = auto()
+    READ_ONLY = auto()
+
+    @staticmethod
+    def required_by(config: LogConfig) -> LogKind:
+        """Returns the kind for a topic's config. The config does not show a read replica's topic."""
+        if not config.is_coordinated:
+            return LogKind.REPLICA
+        return LogKind.LINKED if config.is_linked else LogKind.COORDINATED
 
 
 class Role(Enum):
@@ -74,6 +92,7 @@ class Partition(ABC):
             the broker in its rack.
     """
 
+    kind: ClassVar[LogKind]
     writes_batches = True
     crossed_zones_s = -math.inf
 

@@ -5,7 +5,7 @@ from aquifer_core.cluster_metadata.topology import PartitionInfo
 from aquifer_core.remote_log.lineage import first_difference
 
 from aquifer_broker.hosting.coordinated import CoordinatedPartition
-from aquifer_broker.hosting.partition import Partition, PartitionContext, Role
+from aquifer_broker.hosting.partition import LogKind, Partition, PartitionContext, Role
 from aquifer_broker.hosting.source_log import SourceLog
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 
@@ -24,6 +24,7 @@ class ReadOnlyPartition(CoordinatedPartition):
             position; None at first.
     """
 
+    kind = LogKind.READ_ONLY
     log: RemoteOnlyLog
     writes_batches = False
     select_read_replica = Partition.select_read_replica  # Only the home has the partition.

@@ -18,7 +18,7 @@ from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.hosting.partition import Partition, PartitionContext, Role, version_of
+from aquifer_broker.hosting.partition import LogKind, Partition, PartitionContext, Role, version_of
 from aquifer_broker.hosting.selector import RackConsumer
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.synced_epoch import save_synced_epoch
@@ -82,6 +82,7 @@ class Replica(Partition):
         is_sealed: Its topic is about to become coordinated. Once the log is stable to its end, nothing changes it.
     """
 
+    kind = LogKind.REPLICA
     log: PartitionLog
 
     def __init__(self, log: PartitionLog, info: PartitionInfo, context: PartitionContext) -> None:

@@ -19,6 +19,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.hosting.read_only import ReadOnlyPartition
+from aquifer_broker.hosting.tail_host import TailHost
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
 from aquifer_broker.read_replica.damage import recorded_losses, unreadable
@@ -58,6 +59,7 @@ class SourcePartitions:
     def __init__(
         self,
         partitions: HostedPartitions,
+        tails: TailHost,
         *,
         node_id: int,
         view: ClusterView,
@@ -68,6 +70,7 @@ class SourcePartitions:
         clock: Clock,
     ) -> None:
         self._partitions = partitions
+        self._tails = tails
         self._node_id = node_id
         self._view = view
         self._source = source
@@ -184,7 +187,7 @@ class SourcePartitions:
             if now_s - opened.read_s > _IDLE_S or not (
                 self._hosted(tip) and self._is_served_here(tip)
             ):
-                self._partitions.discard_followed(opened.hosted, reopen=False)
+                self._tails.discard(opened.hosted, reopen=False)
                 del self._open[tip]
                 hosted = opened.hosted
                 is_checked = hosted.leader_epoch >= hosted.epoch_floor
@@ -235,7 +238,7 @@ class SourcePartitions:
 
     def _apply(self, tip: TopicIdPartition, tiered: SourceRange, end: TieredEnd) -> None:
         if (opened := self._hosted(tip)) is None:
-            hosted = self._partitions.host_read_only(RemoteOnlyLog(tip, self._clock))
+            hosted = self._tails.open_read_only(RemoteOnlyLog(tip, self._clock))
             if hosted is None:
                 return
             hosted.checked_epoch = self._closed.get(tip.topic_id, {}).pop(tip.partition, None)
@@ -246,7 +249,7 @@ class SourcePartitions:
         hosted = opened.hosted
         hosted.log.losses.gaps = lambda: tiered.gaps
         hosted.follow(tiered, end)
-        self._partitions.reconsider(hosted)
+        self._tails.reconsider(hosted)
         if hosted.leader_epoch < hosted.epoch_floor:
             self.loop.wake()
 

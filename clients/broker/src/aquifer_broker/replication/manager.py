@@ -56,6 +56,7 @@ class ReplicaManager:
         self._partitions = partitions
         self._peer = peer
         self._bootstrap = bootstrap
+        self._lease: BrokerLease | None = None
         self._leader_throttle = ReplicationThrottle("leader", settings.node_id, view)
         self._follower_throttle = ReplicationThrottle("follower", settings.node_id, view)
         self.sessions = FetchSessions(
@@ -140,12 +141,12 @@ class ReplicaManager:
         cut_off = self._cut_off_followers()
         for partition in changed:
             partition.check_followers(cut_off)
-        if (lease := self._partitions.lease) is not None:
-            lease.review_withdrawal()
+        if self._lease is not None:
+            self._lease.review_withdrawal()
 
     def guard_withdrawals(self, lease: BrokerLease) -> None:
         """Delays each withdrawal until the followers that lack acknowledged records have them, or have left the ISR."""
-        self._partitions.lease = lease
+        self._lease = lease
         lease.may_withdraw = lambda: (
             not any(map(Replica.unfit_successors, self._partitions.replicas()))
         )

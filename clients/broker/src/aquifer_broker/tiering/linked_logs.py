@@ -19,6 +19,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.hosting.linked import LinkedPartition
 from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.tail_host import TailHost
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.follower import RemoteBootstrap
 
@@ -86,10 +87,15 @@ class LinkedLogs:
     """
 
     def __init__(
-        self, ranges: TieredRanges, partitions: HostedPartitions, bootstrap: RemoteBootstrap
+        self,
+        ranges: TieredRanges,
+        partitions: HostedPartitions,
+        tails: TailHost,
+        bootstrap: RemoteBootstrap,
     ) -> None:
         self._ranges = ranges
         self._partitions = partitions
+        self._tails = tails
         self._bootstrap = bootstrap
         self._logs: dict[_Key, _Followed] = {}
         self._due: set[_Key] = set()
@@ -111,7 +117,7 @@ class LinkedLogs:
         self._partitions.add_listener(
             LeadershipListener(on_hosted=self._add, on_stopped=self._remove)
         )
-        self._partitions.catch_up_linked = self.catch_up
+        self._partitions.demand.register_link_follower(self.catch_up)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -152,7 +158,7 @@ class LinkedLogs:
         for followed in list(self._logs.values()):
             partition = followed.partition
             if not (partition.was_read or partition.is_assigned):
-                self._partitions.discard_followed(partition, reopen=False)
+                self._tails.discard(partition, reopen=False)
             partition.was_read = False
 
     async def _follow(self) -> None:
@@ -202,7 +208,7 @@ class LinkedLogs:
             followed.extent, followed.current_in, log.losses.load_failure = extent, read_in, ""
             if self._is_hosted(followed) and not partition.is_ready:
                 partition.is_ready = True
-                self._partitions.reconsider(partition)
+                self._tails.reconsider(partition)
             self._progress.wake()
         finally:
             followed.is_loading = False

@@ -27,7 +27,8 @@ from aquifer_broker.diskless.coordinated.session import FollowSession
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.sweeps import Sweeps
 from aquifer_broker.hosting.coordinated import CoordinatedPartition
-from aquifer_broker.hosting.hosted_partitions import HostedPartitions
+from aquifer_broker.hosting.tail_host import TailHost
+from aquifer_broker.hosting.tail_readers import TailReaders
 from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.follower import RemoteBootstrap
@@ -55,7 +56,8 @@ class FollowedLogs:
         shard: int,
         client: CoordinatorClient,
         *,
-        partitions: HostedPartitions,
+        tails: TailHost,
+        readers: TailReaders,
         bootstrap: RemoteBootstrap,
         tasks: TaskOwner,
         downloads: WalDownloads,
@@ -64,7 +66,7 @@ class FollowedLogs:
         """`restarts` limits the tails that start from remote storage at once."""
         self.reader = EntryReader(client)
         self._downloads = downloads
-        self._partitions = partitions
+        self._tails = tails
         self._bootstrap = bootstrap
         self._tasks = tasks
         self._logs: dict[LogKey, FollowedLog] = {}
@@ -75,7 +77,7 @@ class FollowedLogs:
         self._sweeps = Sweeps()
         self._now_s = asyncio.get_running_loop().time
         self._followed_s = self._now_s()
-        self._readers = partitions.readers
+        self._readers = readers
         self._needed_s = -inf
         self._unsettled: ChangedLogs[FollowedLog] = ChangedLogs()
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
@@ -230,7 +232,7 @@ class FollowedLogs:
 
     def _discard(self, followed: FollowedLog, *, reopen: bool) -> None:
         self.remove(followed.log.topic_id_partition)
-        self._partitions.discard_followed(followed.partition, reopen=reopen)
+        self._tails.discard(followed.partition, reopen=reopen)
 
     def _mark_dirty(self, key: LogKey) -> None:
         self._needed_s = self._now_s()
@@ -327,7 +329,7 @@ class FollowedLogs:
             return
         try:
             if followed.apply(update):
-                self._partitions.reconsider(followed.partition)
+                self._tails.reconsider(followed.partition)
         except DivergedError as error:
             partition = str(followed.log.topic_id_partition)
             logger.error("copy_diverged_from_journal", partition=partition, error=str(error))

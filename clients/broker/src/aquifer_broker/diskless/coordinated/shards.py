@@ -25,6 +25,7 @@ from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.hosting.coordinated import CoordinatedPartition
 from aquifer_broker.hosting.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.tail_host import TailHost
 from aquifer_broker.replication.follower import RemoteBootstrap
 
 _RESTARTS: Final = 32
@@ -53,6 +54,7 @@ class ShardSessions:
         *,
         view: ClusterView,
         partitions: HostedPartitions,
+        tails: TailHost,
         bootstrap: RemoteBootstrap,
         tasks: TaskOwner,
         downloads: WalDownloads,
@@ -64,7 +66,8 @@ class ShardSessions:
         self.may_start: Final = asyncio.Event()
         self._clients = clients
         self._shard_of = partial(shard_of, view)
-        self._partitions = partitions
+        self._tails = tails
+        self._readers = partitions.readers
         self._bootstrap = bootstrap
         self._tasks = tasks
         self._downloads = downloads
@@ -73,7 +76,7 @@ class ShardSessions:
         self._sessions: dict[int, ShardSession] = {}
         self._hosted: dict[TopicIdPartition, int] = {}
         partitions.add_listener(LeadershipListener(on_hosted=self._add, on_stopped=self._remove))
-        partitions.catch_up_followed = self._catch_up
+        partitions.demand.register_follower(self._catch_up)
 
     def of(self, shard: int) -> ShardSession:
         """Returns the session with a shard, which it starts on first use."""
@@ -82,7 +85,8 @@ class ShardSessions:
             logs = FollowedLogs(
                 shard,
                 client,
-                partitions=self._partitions,
+                tails=self._tails,
+                readers=self._readers,
                 bootstrap=self._bootstrap,
                 tasks=self._tasks,
                 downloads=self._downloads,

@@ -112,7 +112,7 @@ class LostLogs:
             self._partitions.awaited.asked(tip)
             raise
         if self._needs_nothing(awaited.log, remote) if is_final else remote.is_empty:
-            await self._partitions.confirm(awaited)
+            await self._partitions.awaited.confirm(awaited)
             return
         if not continues(awaited.log, remote):
             logger.warning(
@@ -160,8 +160,8 @@ class LostLogs:
             if self._released_tails is not None:
                 await self._released_tails.drop(log, remote.end_offset, admit)
             if log.log_end_offset < end_offset:
-                await self._partitions.write_checkpoints()
-            await self._partitions.confirm(awaited)
+                await self._partitions.awaited.write_checkpoints()
+            await self._partitions.awaited.confirm(awaited)
         finally:
             self._partitions.awaited.asked(awaited.topic_id_partition)
         self._lost.discard(awaited.topic_id_partition)

@@ -1,0 +1,46 @@
+"""Decides whether this broker keeps or deletes its log of a partition that exists.
+
+No other code in this package decides to delete a log. The log of a deleted topic goes to the
+broker's trash instead, and a log that is not assigned here when the broker starts is only renamed.
+"""
+
+from enum import Enum, auto
+
+from aquifer_broker.hosting.partition import LogKind
+
+
+class LogFate(Enum):
+    """What happens to this broker's log of a partition.
+
+    Attributes:
+        KEEP: The log stays, or is opened if there is none.
+        REPLACE: The log is deleted, and one of the required kind is opened.
+        DELETE: The log is deleted if there is one, and none is opened.
+    """
+
+    KEEP = auto()
+    REPLACE = auto()
+    DELETE = auto()
+
+
+def fate_of_log(
+    *, held: LogKind | None, required: LogKind, is_assigned: bool, is_demanded: bool
+) -> LogFate:
+    """Decides the fate of a log. The arguments must be of the current cluster view.
+
+    Only a replica has a log on disk, and it loses that log in two cases. If the partition is no
+    longer assigned here, other replicas have its records. If the topic requires another kind of
+    log, its conversion has ended, so all records of the log are tiered. Every other kind of log is
+    a tail, whose records are all in the bucket.
+
+    Args:
+        held: The kind of the log that is hosted or awaited here, if there is one.
+        required: The kind of log that the topic's configs require.
+        is_assigned: This broker is among the partition's replicas.
+        is_demanded: A request waits for a tail of the partition on this broker.
+    """
+    # A tail stays wherever the partition's home moves, until its follower finds it idle.
+    has_readers = required is not LogKind.REPLICA and (is_demanded or held is required)
+    if not (is_assigned or has_readers):
+        return LogFate.DELETE
+    return LogFate.KEEP if held in (None, required) else LogFate.REPLACE
