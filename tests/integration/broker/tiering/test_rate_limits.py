@@ -1,11 +1,13 @@
 """The rate limits of copies and remote reads follow the broker's dynamic settings (KIP-956)."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_broker.tiering.reads.admission.admission import ReadAdmission
+from aquifer_broker.tiering.reads.admission.budget import ReadBudget
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, ManagerFetchPath
-from aquifer_broker.tiering.reads.rate_limit import RateLimitedFetchPath
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_core.errors import ErrorReason, QuotaExceededError
 from aquifer_core.segment import IsolationLevel
@@ -75,21 +77,22 @@ async def test_remote_reads_keep_to_the_current_rate(tiered: TieredBroker, direc
     await put(Segment(tip=TIP, batches=(BATCH,)), tiered.storage, tiered.metadata)
     manager: ManagerClient = tiered.tiering.manager
     clock = SteppedClock()
-    path = RateLimitedFetchPath(
-        DirectFetchPath(manager, tiered.storage) if direct else ManagerFetchPath(manager),
-        now_s=clock.monotonic_s,
-    )
+    path = DirectFetchPath(manager, tiered.storage) if direct else ManagerFetchPath(manager)
+    budget = ReadBudget(max_reads=10, budget_bytes=1 << 40)
+    admission = ReadAdmission(budget, now_s=clock.monotonic_s)
     refusals: list[QuotaExceededError] = []
 
     async def reads_in_four_seconds(rate: int | None) -> int:
-        path.set_rate(rate)
+        admission.set_rate(rate)
         refusals.clear()
         for _ in range(32):
             await clock.advance(1 / 8)
+            ticket = admission.admit("reader", READ.max_bytes)
             try:
-                await path.fetch(READ, 30)
+                await admission.run(ticket, partial(path.fetch, READ, 30))
             except QuotaExceededError as error:
                 refusals.append(error)
+            admission.release(ticket)
         return 32 - len(refusals)
 
     assert await reads_in_four_seconds(len(BATCH)) == 4
@@ -98,6 +101,6 @@ async def test_remote_reads_keep_to_the_current_rate(tiered: TieredBroker, direc
     assert {(each.reason, each.retry_after_ms) for each in refusals} == {
         (ErrorReason.FETCH_QUOTA, 500)
     }
-    assert not path.allows_read_ahead(1)
+    assert not admission.allows_read_ahead("reader", 1)
     assert await reads_in_four_seconds(None) == 32
-    assert path.allows_read_ahead(1 << 30)
+    assert admission.allows_read_ahead("reader", 1 << 30)

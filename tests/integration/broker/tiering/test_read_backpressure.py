@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.log.values import FetchIsolation
-from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
+from aquifer_broker.tiering.reads.admission.admission import ReadAdmission
+from aquifer_broker.tiering.reads.admission.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.interface import RemoteReadRequest
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
@@ -65,14 +66,12 @@ class _World:
         return self.delay_s
 
     @property
-    def backpressure(self) -> ReadBackpressure:
-        backpressure = self.broker.tiering.backpressure
-        assert backpressure is not None
-        return backpressure
+    def admission(self) -> ReadAdmission:
+        return self.broker.tiering.read_admission
 
     @property
     def limit(self) -> float:
-        return self.backpressure.limit
+        return self.admission.max_turns
 
     async def read_all(self, number: int) -> list[int]:
         """Reads the remote log batch by batch, each client from a different offset; returns the sizes.
@@ -136,7 +135,7 @@ async def test_late_loop_limits_reads_to_one_and_all_progress(
         assert world.limit == float("inf")
         world.broker.hot.seen()
         # Let the reads in flight finish.
-        await eventually(lambda: world.limit == 1 and world.backpressure.permits.used <= 1)
+        await eventually(lambda: world.limit == 1 and world.admission.held_turns <= 1)
     world.storage.most_reads = 0
 
     async with asyncio.TaskGroup() as group:
@@ -156,8 +155,8 @@ async def test_late_loop_limits_reads_to_one_and_all_progress(
 
 @pytest.mark.parametrize("world", ["0"], indirect=True)
 async def test_disabled_backpressure_never_limits_reads(world: _World) -> None:
-    assert world.broker.tiering.backpressure is None
     world.delay_s = 0.05
     world.broker.hot.seen()
+    assert world.limit == float("inf")
     async with world.readers():
         await eventually(lambda: world.storage.most_reads > 1)

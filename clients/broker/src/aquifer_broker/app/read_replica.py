@@ -41,7 +41,6 @@ from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
 from aquifer_broker.tiering.reads.assembly import RemoteReading
 from aquifer_broker.tiering.reads.interface import RemoteLog
-from aquifer_broker.tiering.reads.turns import ReadTurns
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +99,7 @@ async def start_read_replica(
             broker_id=config.node_id,
             incarnation=KafkaUuid.random(),
         )
-    reading = RemoteReading(running, config, manager, storage, metadata, turns=ReadTurns())
+    reading = await enter(RemoteReading(config, manager, storage, metadata))
     dynamic.follow(reading.reconfigure)
     log_ends = SourceLogEnds(source)
     await enter(log_ends.loop)

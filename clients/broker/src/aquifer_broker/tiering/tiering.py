@@ -32,8 +32,9 @@ from aquifer_broker.tiering.plugin_properties import (
     shares_cluster_database,
     storage_properties,
 )
+from aquifer_broker.tiering.reads.admission.admission import ReadAdmission
+from aquifer_broker.tiering.reads.admission.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.assembly import RemoteReading
-from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.restore.log_restoration import LogRestoration
@@ -43,10 +44,8 @@ from aquifer_broker.tiering.restore.released_tail import ReleasedTails
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TieringSettings:
-    """The broker's settings for BrokerLogService and remote reads."""
+    """The broker's settings for copies to remote storage."""
 
-    max_reads: Annotated[int, "remote.log.reader.max.pending.tasks"]
-    max_loop_delay_ms: Annotated[int, "aquifer.remote.fetch.max.loop.delay.ms"]
     copy_bytes_per_s: Annotated[int, "remote.log.manager.copy.max.bytes.per.second"]
 
 
@@ -63,7 +62,7 @@ class TieringComponents:
     Attributes, valid while the context is open:
         remote_log: The remote part of the logs, for the handlers.
         bootstrap: Restarts followers that are behind their leader's local log.
-        backpressure: Throttles remote reads; None if disabled.
+        read_admission: Decides when each remote read starts.
     """
 
     storage: RemoteStorageManager
@@ -72,6 +71,7 @@ class TieringComponents:
     broker_logs: BrokerLogs
     remote_log: TieredRemoteLog
     bootstrap: RemoteBootstrap
+    read_admission: ReadAdmission
 
     def __init__(
         self,
@@ -99,9 +99,7 @@ class TieringComponents:
         self._released_tails = released_tails
         self._make_backpressure = make_backpressure
         self._is_broker_ready = is_broker_ready
-        self._settings = config.read(TieringSettings)
         self.log_usages = LogUsages(partitions.hosted, logs)
-        self.backpressure: ReadBackpressure | None = None
         self._running = AsyncExitStack()
         self._server: BrokerLogServer | None = None
         self._announcer: Announcer | None = None
@@ -165,10 +163,16 @@ class TieringComponents:
             uses_metadata_topic=metadata.uses_metadata_topic,
             reads=reads,
         )
-        backpressure = await self._start_backpressure(starting)
         reading = self._reading = RemoteReading(
-            starting, config, manager, storage, metadata, backpressure=backpressure
+            config,
+            manager,
+            storage,
+            metadata,
+            hot=self._hot,
+            make_backpressure=self._make_backpressure,
         )
+        await starting.enter_async_context(reading)
+        self.read_admission = reading.admission
         roles = HostedRoles(self._partitions)
         if metadata.uses_metadata_topic:
             await starting.enter_async_context(self._subscriptions(metadata))
@@ -217,16 +221,6 @@ class TieringComponents:
         return [
             partition.topic_id_partition for partition in hosted if partition.log.tiering_enabled
         ]
-
-    async def _start_backpressure(self, starting: AsyncExitStack) -> ReadBackpressure | None:
-        target_ms = self._settings.max_loop_delay_ms
-        if not target_ms:
-            return None
-        self.backpressure = self._make_backpressure(
-            target_s=target_ms / 1000, max_reads=self._settings.max_reads, hot=self._hot
-        )
-        await starting.enter_async_context(self.backpressure.loop)
-        return self.backpressure
 
     def announce_rolled(self, topic_id_partition: TopicIdPartition) -> None:
         """Has the manager look for segments to copy now."""

@@ -9,6 +9,8 @@ import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_broker.tiering.reads.admission.admission import ReadAdmission
+from aquifer_broker.tiering.reads.admission.budget import ReadBudget
 from aquifer_broker.tiering.reads.fetch_paths import ManagerFetchPath
 from aquifer_broker.tiering.reads.interface import RemoteReadRequest
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
@@ -53,9 +55,8 @@ async def test_the_record_after_a_gap_is_not_skipped_when_it_leaves_the_local_lo
         connect(f"127.0.0.1:{bench.manager.server.port}") as channel,
     ):
         client = OvertakenClient(channel, broker_id=1, incarnation=KafkaUuid.random())
-        reads = RemoteReads(
-            ManagerFetchPath(client), max_reads=10, budget_bytes=1 << 20, deadline_s=60.0
-        )
+        admission = ReadAdmission(ReadBudget(max_reads=10, budget_bytes=1 << 20))
+        reads = RemoteReads(ManagerFetchPath(client), admission, deadline_s=60.0)
         remote = TieredRemoteLog(client, reads, cast(Any, None), StallDetector(60.0))
         tip = log.topic_id_partition
 

@@ -7,6 +7,8 @@ import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_broker.tiering.reads.admission.admission import ReadAdmission
+from aquifer_broker.tiering.reads.admission.budget import ReadBudget
 from aquifer_broker.tiering.reads.fetch_paths import DirectFetchPath, ManagerFetchPath
 from aquifer_broker.tiering.reads.interface import RemoteReadRequest
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
@@ -33,7 +35,8 @@ class Tiered:
     def __init__(self, log, bench, client, path):
         self.log, self._bench, self._path = log, bench, path
         self.asked, self.turns = [], asyncio.Semaphore(1000)
-        self.reads = RemoteReads(self, max_reads=10, budget_bytes=1 << 20, deadline_s=60.0)
+        admission = ReadAdmission(ReadBudget(max_reads=10, budget_bytes=1 << 20))
+        self.reads = RemoteReads(self, admission, deadline_s=60.0)
         self._remote = TieredRemoteLog(client, self.reads, None, StallDetector(60.0))
 
     async def fill(self, layout):

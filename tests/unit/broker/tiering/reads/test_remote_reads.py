@@ -4,7 +4,9 @@ from dataclasses import replace
 
 import builders
 import pytest
-from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
+from aquifer_broker.tiering.reads.admission.admission import ReadAdmission
+from aquifer_broker.tiering.reads.admission.backpressure import ReadBackpressure
+from aquifer_broker.tiering.reads.admission.budget import ReadBudget
 from aquifer_broker.tiering.reads.fetch_paths import FetchedRecords
 from aquifer_broker.tiering.reads.hot_traffic import HotTraffic
 from aquifer_broker.tiering.reads.purgatory import ReadRecords, RemoteReads
@@ -80,9 +82,19 @@ def path() -> _Path:
 async def make(path: _Path) -> AsyncIterator[Make]:
     made: list[RemoteReads] = []
 
-    def build(**changes: object) -> RemoteReads:
-        values = {"max_reads": 10, "budget_bytes": 100 * len(_BATCH), "deadline_s": 30.0, **changes}
-        made.append(RemoteReads(path, **values))  # type: ignore[arg-type]
+    def build(
+        admission: ReadAdmission | None = None,
+        *,
+        max_reads: int = 10,
+        budget_bytes: int = 100 * len(_BATCH),
+        deadline_s: float = 30.0,
+        read_ahead_bytes: int = 0,
+    ) -> RemoteReads:
+        budget = ReadBudget(max_reads=max_reads, budget_bytes=budget_bytes)
+        admission = admission or ReadAdmission(budget)
+        made.append(
+            RemoteReads(path, admission, deadline_s=deadline_s, read_ahead_bytes=read_ahead_bytes)
+        )
         return made[-1]
 
     yield build
@@ -343,43 +355,42 @@ async def test_own_results_are_evicted_first(path: _Path, make: Make) -> None:
     assert path.started == [10, 20, 30, 40, 50]
 
 
-def _one_at_a_time() -> ReadBackpressure:
+def _one_at_a_time() -> ReadAdmission:
     """Hot traffic, and a limit of one read."""
     hot = HotTraffic(lambda: 0.0)
     hot.seen()
-    one = ReadBackpressure(target_s=1.0, max_reads=1, hot=hot)
-    one.permits.linger_s = 600.0
-    return one
+    one = ReadBackpressure(target_s=1.0, max_reads=1, hot=hot, linger_s=600.0)
+    return ReadAdmission(ReadBudget(max_reads=10, budget_bytes=100 * _SIZE), one)
 
 
-async def test_a_read_that_waits_for_a_permit_outlives_its_caller_and_serves_the_next(
+async def test_a_read_that_waits_for_a_turn_outlives_its_caller_and_serves_the_next(
     path: _Path, make: Make
 ) -> None:
     """SR-19"""
     one = _one_at_a_time()
-    reads = make(backpressure=one)
+    reads = make(one)
     await _give_up(reads.read(_fetch(1), "a"))
     await _give_up(reads.read(_fetch(5), "b"))
     await _give_up(reads.read(_fetch(5), "b"))
     assert path.started == [1]
-    assert one.permits.waiting == 1
+    assert one.queued_reads == 1
 
     path.go.set()
     assert _offsets(await reads.read(_fetch(1), "a")) == [1]
     assert _offsets(await reads.read(_fetch(5), "b")) == [5]
     assert path.started == [1, 5]
-    assert one.permits.used == 0
+    assert one.held_turns == 0
 
 
-async def test_a_permit_is_kept_until_the_last_part_is_taken(path: _Path, make: Make) -> None:
+async def test_a_turn_is_kept_until_the_last_part_is_taken(path: _Path, make: Make) -> None:
     one = _one_at_a_time()
-    reads = make(backpressure=one, read_ahead_bytes=4 * _SIZE)
+    reads = make(one, read_ahead_bytes=4 * _SIZE)
     path.go.set()
     assert _offsets(await reads.read(_fetch(0), "a")) == [0]
     assert _offsets(await reads.read(_fetch(1), "a")) == [1]
     async with asyncio.TaskGroup() as group:
         other = group.create_task(reads.read(_fetch(100), "b"))
-        await eventually(lambda: one.permits.waiting == 1)
+        await eventually(lambda: one.queued_reads == 1)
         for offset in (2, 3):
             assert _offsets(await reads.read(_fetch(offset), "a")) == [offset]
             assert path.started == [0, 1]
@@ -392,7 +403,7 @@ async def test_a_permit_is_kept_until_the_last_part_is_taken(path: _Path, make: 
 async def test_a_reader_of_several_partitions_does_not_wait_for_itself(
     path: _Path, make: Make
 ) -> None:
-    reads = make(backpressure=_one_at_a_time(), read_ahead_bytes=4 * _SIZE)
+    reads = make(_one_at_a_time(), read_ahead_bytes=4 * _SIZE)
     path.go.set()
     await reads.read(_fetch(0), "a")
     async with asyncio.timeout(60):
@@ -400,20 +411,20 @@ async def test_a_reader_of_several_partitions_does_not_wait_for_itself(
         assert _offsets(await reads.read(_fetch(100), "a")) == [100]
 
 
-async def test_failure_releases_permit_and_close_wakes_waiters(path: _Path, make: Make) -> None:
+async def test_failure_releases_turn_and_close_wakes_waiters(path: _Path, make: Make) -> None:
     one = _one_at_a_time()
-    reads = make(backpressure=one)
+    reads = make(one)
     path.error = RemoteStorageUnavailableError("away")
     path.go.set()
     with pytest.raises(RemoteStorageUnavailableError):
         await reads.read(_fetch(1), "a")
-    assert one.permits.used == 0
+    assert one.held_turns == 0
 
     path.go.clear()
     await _give_up(reads.read(_fetch(1), "a"))
     await _give_up(reads.read(_fetch(5), "b"))
     await reads.close()
-    assert (one.permits.used, one.permits.waiting) == (0, 0)
+    assert (one.held_turns, one.queued_reads) == (0, 0)
 
 
 async def _outcome(reading: Awaitable[ReadRecords]) -> ReadRecords | None:

@@ -13,7 +13,8 @@ class HotTraffic:
     """Latency-sensitive clients: producers, and local readers without a recent remote read.
 
     A consumer catching up on many partitions alternates between local and remote reads, and must
-    not throttle itself.
+    not throttle itself. It would lose a third of its speed in the setting of the benchmark
+    `far.cold_64p`, once two of the partitions are local.
     """
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:

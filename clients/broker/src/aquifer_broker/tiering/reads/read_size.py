@@ -23,8 +23,10 @@ class ReaderPosition(NamedTuple):
 class ReadSizer:
     """Sizes reads, identifying readers by their next offset.
 
-    Each fast sequential read makes the next four times larger. Slow reads stay at the size the consumer
-    requested, so that they finish within their deadline.
+    A reader's *window* is the size of its next read. Each fast sequential read makes the window four
+    times larger, up to `aquifer.remote.fetch.read.ahead.bytes`. With the whole window at once, a
+    consumer that seeks would download more and wait longer (the benchmark `far.seeks`). Slow reads
+    stay at the size that the consumer requested, so that they finish within their deadline.
     """
 
     def __init__(self, max_window_bytes: int) -> None:

@@ -1,5 +1,5 @@
 import pytest
-from aquifer_broker.tiering.reads.limit import ReadLimit, Window
+from aquifer_broker.tiering.reads.admission.backpressure import ReadLimit, Window
 
 _TARGET_S = 0.002
 _WINDOW_S = 0.2

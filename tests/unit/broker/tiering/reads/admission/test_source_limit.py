@@ -7,11 +7,12 @@ from contextlib import suppress
 import builders
 import pytest
 from aquifer.manager.v1.remote_log_manager_service_pb2 import FetchRequest
+from aquifer_broker.tiering.reads.admission.admission import ReadAdmission
+from aquifer_broker.tiering.reads.admission.budget import ReadBudget
 from aquifer_broker.tiering.reads.fetch_paths import FetchedRecords
 from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
 from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedFetchPath
-from aquifer_broker.tiering.reads.turns import ReadTurns
 from aquifer_core.errors import QuotaExceededError
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.segment import IsolationLevel
@@ -37,11 +38,9 @@ class Replica:
         self.stalls = StallDetector(5.0, now_s=self.now_s)
         self.reads = RemoteReads(
             WatchedFetchPath(self, self.stalls),
-            max_reads=100,
-            budget_bytes=256 * SIZE,
+            ReadAdmission(ReadBudget(max_reads=100, budget_bytes=256 * SIZE)),
             deadline_s=3.0,
             read_ahead_bytes=4 * SIZE,
-            turns=ReadTurns(),
         )
         self.sent, self.calls, self.received = Counter(), 0, Counter()
 

@@ -1,4 +1,4 @@
-"""Per-reader fair shares of concurrent remote reads and their bytes."""
+"""The budget of remote reads and their bytes, and each reader's share of it."""
 
 from collections import Counter
 from collections.abc import Hashable
@@ -7,12 +7,12 @@ from typing import Final
 _ALPHA: Final = 4
 
 
-class ReadShares:
-    """Reserves part of the free capacity for readers with a smaller share.
+class ReadBudget:
+    """Counts the reads and bytes that each reader holds, and says whether another read fits.
 
-    A reader may hold up to four times the free capacity (dynamic thresholds, Choudhury and Hahne 1998): 80 %
-    alone, 44 % each for two, 10 % each for ten. A new reader starts with the free remainder and catches up as
-    reads end. A reader that holds nothing may start one read if there is any capacity.
+    A reader's *share* is four times what is still free (dynamic thresholds, Choudhury and Hahne
+    1998): 80 % alone, 44 % each for two, 10 % each for ten. A new reader starts with the free
+    remainder and catches up as reads end. A reader that holds nothing may start one read if it fits.
     """
 
     def __init__(self, *, max_reads: int, budget_bytes: int) -> None:
@@ -30,7 +30,7 @@ class ReadShares:
         self.resize(reader, size_bytes)
 
     def resize(self, reader: Hashable, grown_bytes: int) -> None:
-        """Adjust a reservation to the read's actual size."""
+        """Adjusts a reservation to the read's actual size."""
         self._bytes_of[reader] += grown_bytes
         self.reserved_bytes += grown_bytes
 
@@ -42,6 +42,10 @@ class ReadShares:
         if not self._reads_of[reader]:
             del self._reads_of[reader], self._bytes_of[reader]
 
+    def has_room(self, reader: Hashable, size_bytes: int) -> bool:
+        """Whether a reader may start a read of this size."""
+        return not (self.is_full(size_bytes) or self.has_its_share(reader))
+
     def is_full(self, size_bytes: int) -> bool:
         """Whether no reader may start a read of this size; a sole read is always admitted."""
         return self.reads > 0 and (
@@ -49,7 +53,7 @@ class ReadShares:
         )
 
     def has_its_share(self, reader: Hashable) -> bool:
-        """Whether a reader has reached its share of the pool."""
+        """Whether a reader has reached its share of the budget."""
         reads, held_bytes = self._reads_of[reader], self._bytes_of[reader]
         return reads > 0 and (
             reads >= _ALPHA * (self._max_reads - self.reads)
