@@ -92,18 +92,18 @@ def _statements(dataset: Dataset) -> Iterator[Statement]:
     yield from _changes(tip, end)
     yield from retention_statements(dataset)
     unfinished = FIRST_PAGE | {"page_size": 500}
-    yield "Unfinished partition deletions", _driver_text(UNFINISHED), unfinished
+    yield "Unfinished partition deletions", _driver_text(UNFINISHED.statement), unfinished
     pruned = {"after": dataset.segments, "before_ms": int(time.time() * 1000), "batch_size": 1000}
     yield "One batch of history pruning", _driver_text(PRUNE), pruned
 
 
 def _questions(tip: TopicIdPartition, end: int) -> Iterator[Statement]:
     asked = [LookupRequest(tip, _EPOCH, end * part // 8 + 1) for part in range(8)]
-    yield "A lookup", LOOKUP.text, lookup_values(asked[4:5])
-    yield "Eight lookups that share a statement", LOOKUP.text, lookup_values(asked)
+    yield "A lookup", LOOKUP.statement.text, lookup_values(asked[4:5])
+    yield "Eight lookups that share a statement", LOOKUP.statement.text, lookup_values(asked)
     runs = [RunRequest(tip, _EPOCH, end * part // 8 + 1, _RUN_BYTES) for part in range(8)]
-    yield "A run of segments", RUNS.text, run_values(runs[4:5])
-    yield "Eight runs that share a statement", RUNS.text, run_values(runs)
+    yield "A run of segments", RUNS.statement.text, run_values(runs[4:5])
+    yield "Eight runs that share a statement", RUNS.statement.text, run_values(runs)
     named = partition_key(tip).values
     in_epoch = named | {"leader_epoch": _EPOCH}
     yield "The highest offset of a leader epoch", _driver_text(reads.HIGHEST), in_epoch
@@ -112,7 +112,7 @@ def _questions(tip: TopicIdPartition, end: int) -> Iterator[Statement]:
         "after_id": partition_key(tip).topic_id,
         "page_size": 500,
     }
-    yield "A page of a listing", _driver_text(reads.PAGE), listing
+    yield "A page of a listing", _driver_text(reads.PAGE.statement), listing
 
 
 def _changes(tip: TopicIdPartition, end: int) -> Iterator[Statement]:
@@ -138,7 +138,7 @@ def _changes(tip: TopicIdPartition, end: int) -> Iterator[Statement]:
     )
     finished = plain.statement_values([plain.finish_values(finish) | origin])
     yield "Finishing a segment", plain.WRITE.text, finished
-    yield "Locking the partition's row", _driver_text(writes.TAKE_PARTITION), values
+    yield "Locking the partition's row", _driver_text(writes.TAKE_PARTITION.statement), values
     yield "Adding a segment, with the row locked", _driver_text(writes.ADD), values
     yield "Moving a segment to another state", _driver_text(writes.UPDATE), values
     yield (

@@ -24,14 +24,14 @@ def retention_statements(dataset: Dataset) -> Iterator[tuple[str, str, Mapping[s
     tip = dataset.partition(dataset.partitions // 2)
     values = plan_values(tip, {_EPOCH: 0}, policy, int(time.time() * 1000))
     total = {"total_bytes": dataset.per_partition * SEGMENT_BYTES}
-    yield "Retention candidates of a partition", PLAN.text, values
+    yield "Retention candidates of a partition", PLAN.statement.text, values
     yield (
         "Retention on a large partition: sizing one page",
-        SURVEY.text,
+        SURVEY.statement.text,
         {**values, "page_size": 250_000},
     )
     yield (
         "Retention on a large partition: finding the first retained segment",
-        EXPIRY.text,
+        EXPIRY.statement.text,
         {**values, **total, "page_size": 1_000},
     )

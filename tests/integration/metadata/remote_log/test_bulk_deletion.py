@@ -75,7 +75,7 @@ async def states(manager, partition):
 @pytest.fixture
 def statements(monkeypatch):
     """The statements that are run, through SQLAlchemy or on the driver."""
-    seen, execute, rows = [], AsyncConnection.execute, DriverStatement.rows
+    seen, execute, rows = [], AsyncConnection.execute, DriverStatement.execute
 
     def counted(connection, statement, *arguments, **options):
         seen.append(statement)
@@ -87,7 +87,7 @@ def statements(monkeypatch):
         return rows(statement, *arguments)
 
     monkeypatch.setattr(AsyncConnection, "execute", counted)
-    monkeypatch.setattr(DriverStatement, "rows", counted_rows)
+    monkeypatch.setattr(DriverStatement, "execute", counted_rows)
     return seen
 
 
@@ -199,7 +199,7 @@ async def test_small_partitions_share_calls_and_statements(client, calls, statem
 
     _, rpcs, writes = await counted(delete)
     assert max(rpcs, writes) <= 40, "one by one, four steps take 160"
-    assert write_statements.TAKE_PARTITION not in statements
+    assert write_statements.TAKE_PARTITION.statement not in statements
     assert [each async for each in client.list_partition_deletions()] == []
     assert await client.highest_offset_for_epoch(partitions[0], 0) is None
 
@@ -241,7 +241,7 @@ async def test_storage_leaves_deletions_to_a_broker_that_makes_progress(
 ):
     async def stalled(before_ms):
         values = {"before_ms": before_ms, "after": "0" * 32}
-        return len(await metadata_database.rows(_STALLED, values))
+        return len(await metadata_database.fetch(_STALLED, values))
 
     segments = await filled(sql, tip(), 110, STARTED)
     assert await record(sql, segments, step())

@@ -170,10 +170,10 @@ async def test_namesakes_in_two_clusters_need_a_choice(stub, admin):
 
 
 async def test_segments_are_counted_by_plugin(admin, metadata_channel, monkeypatch):
-    statement = str(kafka_clusters._COUNTS).replace(
+    statement = str(kafka_clusters._COUNTS.statement).replace(
         f"LIMIT {kafka_clusters._COUNT_PAGE}", "LIMIT 2"
     )
-    monkeypatch.setattr(kafka_clusters, "_COUNTS", kafka_clusters.text(statement))
+    monkeypatch.setattr(kafka_clusters._COUNTS, "statement", kafka_clusters.text(statement))
     monkeypatch.setattr(kafka_clusters, "_COUNT_PAGE", 2)
     for offset, reason in enumerate((origins.IMPORTED_UNCHECKED, origins.IMPORTED, "")):
         await finish(metadata_channel, 0, offset, reason)

@@ -160,7 +160,7 @@ async def test_the_statements_of_a_commit_do_not_grow_with_its_inputs(partition,
     )
     await partition.commit(replacement)
     counted = (
-        write_statements.TAKE_PARTITION,
+        write_statements.TAKE_PARTITION.statement,
         write_statements.UPDATE,
         write_statements.START_DELETIONS,
     )

@@ -98,7 +98,8 @@ async def test_a_lookup_reads_one_row_of_one_index_range(
     questions = [LookupRequest(partition, 0, 100_005 + 10 * number) for number in range(together)]
     with psycopg.connect(metadata_dsn) as connection:
         rows = connection.execute(
-            f"EXPLAIN (ANALYZE, BUFFERS OFF, COSTS OFF, TIMING OFF, SUMMARY OFF) {LOOKUP.text}",
+            f"EXPLAIN (ANALYZE, BUFFERS OFF, COSTS OFF, TIMING OFF, SUMMARY OFF)"
+            f" {LOOKUP.statement.text}",
             lookup_values(questions),
         ).fetchall()
     plan = "\n".join(row[0] for row in rows)
@@ -159,7 +160,8 @@ async def test_deletions_are_found_without_looking_at_all_partitions(
     rows = await metadata_database.read(
         lambda connection: connection.execute(
             text(
-                f"EXPLAIN (ANALYZE, BUFFERS OFF, COSTS OFF, TIMING OFF, SUMMARY OFF) {UNFINISHED}"
+                f"EXPLAIN (ANALYZE, BUFFERS OFF, COSTS OFF, TIMING OFF, SUMMARY OFF)"
+                f" {UNFINISHED.statement}"
             ),
             FIRST_PAGE | {"page_size": 500},
         )

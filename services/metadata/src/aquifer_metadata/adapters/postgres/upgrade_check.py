@@ -74,5 +74,6 @@ async def _renewing_process(database: Database, current: str) -> str | None:
         if not (signs := set(map(tuple, await database.rows(query)))):
             break
         if renewed := signs - first:
-            return str(min(renewed)[0])
+            name, _ = min(renewed)
+            return str(name)
     return None

@@ -31,6 +31,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.tables import (
     acl,
     client_quota,
@@ -224,7 +225,7 @@ async def _state(connection: AsyncConnection) -> AccessState:
     return AccessState(
         version=row.access_version,
         suspended=row.access_suspended,
-        acls=[Acl._make(row) for row in await connection.execute(select(acl))],
+        acls=await Query(Acl, select(acl)).rows(connection),
         credentials=[ScramCredential(**credential._asdict()) for credential in credentials],
     )
 

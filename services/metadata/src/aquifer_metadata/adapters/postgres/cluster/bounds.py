@@ -6,30 +6,49 @@ Statements that change several rows take them in key order.
 import json
 import uuid
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.health.bounds import Basis, Divergence, KnownBounds, Loss, Move
-from sqlalchemy import Row, select, text
+from aquifer_core.ids import KafkaUuid
+from sqlalchemy import select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.coordination.group_rewind import ResumedLog
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.tables import partition_bounds
 from aquifer_metadata.domain.audit import DeclaredStart, StoredBounds
 
 PAGE: Final = 1_000
 
 IS_NAMED: Final = "topic_id = ANY(CAST(:topic_ids AS uuid[]))"
+
+
+class _BoundsRow(NamedTuple):
+    """A row of `partition_bounds`. Each loss and the divergence are JSON arrays of their fields."""
+
+    topic_id: KafkaUuid
+    partition: int
+    start_offset: int
+    end_offset: int
+    leader_epoch: int
+    basis: str
+    losses: Sequence[Sequence[Any]]
+    version: int
+    divergence: Sequence[int] | None
+
+
+_COLUMNS: Final = ", ".join(f"b.{name}" for name in _BoundsRow._fields)
 _LIST: Final = f"""
-SELECT b.*
+SELECT {_COLUMNS}
 FROM partition_bounds b
 WHERE (topic_id, partition) > (:topic_id, :partition)
   AND (:topic = '' OR topic_id = (SELECT topic_id FROM topic WHERE name = :topic))
   AND {{named}}
 ORDER BY topic_id, partition LIMIT {PAGE}
 """
-_LIST_ALL: Final = text(_LIST.format(named="true"))
-_LIST_SOME: Final = text(_LIST.format(named=IS_NAMED))
+_LIST_ALL: Final = Query(_BoundsRow, text(_LIST.format(named="true")))
+_LIST_SOME: Final = Query(_BoundsRow, text(_LIST.format(named=IS_NAMED)))
 _GIVEN: Final = "jsonb_populate_recordset(NULL::partition_bounds, CAST(:rows AS jsonb)) n"
 _RECORD: Final = text(f"""
 INSERT INTO partition_bounds AS b
@@ -46,8 +65,12 @@ ON CONFLICT (topic_id, partition) DO UPDATE SET
      excluded.losses, excluded.divergence, excluded.version)
 WHERE b.version = excluded.version - 1
 """)
-_WITH_LOSSES: Final = text(
-    f"SELECT b.* FROM {_GIVEN} JOIN partition_bounds b USING (topic_id, partition) WHERE b.losses <> '[]'"
+_WITH_LOSSES: Final = Query(
+    _BoundsRow,
+    text(
+        f"SELECT {_COLUMNS} FROM {_GIVEN} JOIN partition_bounds b USING (topic_id, partition)"
+        " WHERE b.losses <> '[]'"
+    ),
 )
 _DECLARE: Final = text(f"""
 INSERT INTO partition_bounds AS b (topic_id, partition, start_offset)
@@ -100,9 +123,8 @@ async def list_bounds(
         "topic_id": to_uuid(after.topic_id) if after else uuid.UUID(int=0),
         "partition": after.partition if after else -1,
     }
-    return list(
-        map(_stored, await connection.execute(_LIST_SOME if topic_ids else _LIST_ALL, values))
-    )
+    query = _LIST_SOME if topic_ids else _LIST_ALL
+    return list(map(_stored, await query.rows(connection, values)))
 
 
 async def record_bounds(
@@ -123,14 +145,18 @@ async def record_bounds(
         ]
     )
     await connection.execute(_RECORD, rows)
-    return list(map(_stored, await connection.execute(_WITH_LOSSES, rows)))
+    return list(map(_stored, await _WITH_LOSSES.rows(connection, rows)))
 
 
 async def declare_starts(connection: AsyncConnection, starts: Sequence[DeclaredStart]) -> None:
     """Records that log starts are about to rise on purpose. Lower offsets and unknown partitions are ignored."""
     rows = [
-        {"topic_id": to_uuid(topic_id), "partition": partition, "start_offset": offset}
-        for topic_id, partition, offset, _ in starts
+        {
+            "topic_id": to_uuid(start.topic_id),
+            "partition": start.partition,
+            "start_offset": start.offset,
+        }
+        for start in starts
     ]
     await connection.execute(_DECLARE, _given(rows))
 
@@ -146,7 +172,7 @@ async def accept_losses(
         .order_by(columns.partition)
         .with_for_update()
     )
-    stored = map(_stored, await connection.execute(query))
+    stored = map(_stored, await Query(_BoundsRow, query).rows(connection))
     accepted = [
         reported._replace(known=reported.known.accepted())
         for reported in stored
@@ -174,13 +200,13 @@ def _given(rows: Sequence[Mapping[str, object]]) -> dict[str, str]:
     return {"rows": json.dumps(rows, default=str)}
 
 
-def _stored(row: Row[Any]) -> StoredBounds:
+def _stored(row: _BoundsRow) -> StoredBounds:
     losses = tuple(Loss(Move(move), *numbers) for move, *numbers in row.losses)
     divergence = Divergence(*row.divergence) if row.divergence else None
     known = KnownBounds(
         row.start_offset, row.end_offset, row.leader_epoch, Basis(row.basis), losses, divergence
     )
-    return StoredBounds(from_uuid(row.topic_id), row.partition, row.version, known)
+    return StoredBounds(row.topic_id, row.partition, row.version, known)
 
 
 async def raise_ends(connection: AsyncConnection, ends: Sequence[ResumedLog]) -> None:

@@ -8,22 +8,34 @@ run out, and their holders must get the chance to renew them.
 """
 
 from datetime import datetime, timedelta
-from typing import Any
+from typing import NamedTuple
 
 from aquifer_core.cluster_metadata.topology import HELD_UNTIL, BrokerInfo
 from aquifer_core.errors import ErrorReason, PreconditionError
-from sqlalchemy import Row, delete, func, select, update
+from sqlalchemy import delete, func, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster.rows import BrokerRow
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.tables import broker_claim
 from aquifer_metadata.domain.cluster import BrokerClaim
+
+
+class _ClaimRow(NamedTuple):
+    """A row of `broker_claim`, and whether the claim still holds."""
+
+    broker_id: int
+    incarnation: str
+    lock_id: str
+    expires_at: datetime
+    is_live: bool
 
 
 async def take(
     connection: AsyncConnection,
     claim: BrokerClaim,
-    registered: Row[Any] | None,
+    registered: BrokerRow | None,
     *,
     length: timedelta,
     longest: timedelta,
@@ -61,7 +73,7 @@ async def take(
 async def redeem(
     connection: AsyncConnection,
     announced: BrokerInfo,
-    registered: Row[Any] | None,
+    registered: BrokerRow | None,
     *,
     longest: timedelta,
 ) -> None:
@@ -96,18 +108,20 @@ async def forget(connection: AsyncConnection, broker_id: int) -> None:
     await connection.execute(delete(broker_claim).where(broker_claim.c.broker_id == broker_id))
 
 
-async def _find(connection: AsyncConnection, broker_id: int, longest: timedelta) -> Row[Any] | None:
+async def _find(
+    connection: AsyncConnection, broker_id: int, longest: timedelta
+) -> _ClaimRow | None:
     now = func.clock_timestamp()
     is_live = broker_claim.c.expires_at.between(now, now + longest).label("is_live")
     query = select(broker_claim, is_live).where(broker_claim.c.broker_id == broker_id)
-    return (await connection.execute(query)).one_or_none()
+    return await Query(_ClaimRow, query).one_or_none(connection)
 
 
-def _starting(held: Row[Any]) -> PreconditionError:
+def _starting(held: _ClaimRow) -> PreconditionError:
     return _in_use(held.broker_id, "a broker that is starting", held.expires_at)
 
 
-def _running(registered: Row[Any]) -> PreconditionError:
+def _running(registered: BrokerRow) -> PreconditionError:
     addresses = ", ".join(
         f"{endpoint['host']}:{endpoint['port']}" for endpoint in registered.endpoints
     )

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from aquifer_core.bounds.stored import BROKERS
 from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
@@ -21,19 +21,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.upgrade.level import check_level
-from sqlalchemy import (
-    ColumnElement,
-    Row,
-    case,
-    delete,
-    exists,
-    func,
-    or_,
-    select,
-    text,
-    true,
-    update,
-)
+from sqlalchemy import ColumnElement, case, delete, exists, func, or_, select, text, true, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -52,6 +40,7 @@ from aquifer_metadata.adapters.postgres.cluster.updates.renewals import Renewals
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_same_kind
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import (
@@ -79,6 +68,11 @@ SELECT extract(epoch FROM now()), extract(epoch FROM min(lease_expires_at) - now
   min(lease_expires_at) < now() OR max(lease_expires_at) > now() + %(longest)s
 FROM broker WHERE alive
 """)
+
+
+class _RegistrationRow(NamedTuple):
+    broker: rows.BrokerRow
+    cluster_id: str
 
 
 class SqlBrokerStore:
@@ -280,25 +274,30 @@ class SqlBrokerStore:
 
     async def _unchanged_registration(self, announced: BrokerInfo) -> Lease | None:
         """Renews the lease without the cluster's lock, if the broker is registered as announced."""
-        query = select(broker, cluster.c.cluster_id).join(cluster, true())
-        query = query.where(broker.c.broker_id == announced.broker_id)
-        for row in await self._database.reserved.rows(query):
-            is_same = rows.broker_values(rows.broker_from_row(row)) == rows.broker_values(announced)
-            if is_same and (renewed := await self._renewals.renew(row.broker_id, row.broker_epoch)):
+        query = (
+            rows.SELECT_BROKERS.add_columns(cluster.c.cluster_id)
+            .join_from(broker, cluster, true())
+            .where(broker.c.broker_id == announced.broker_id)
+        )
+        for row in await self._database.reserved.fetch(Query(_RegistrationRow, query)):
+            stored = rows.broker_from_row(row.broker)
+            if rows.broker_values(stored) != rows.broker_values(announced):
+                continue
+            if renewed := await self._renewals.renew(stored.broker_id, stored.broker_epoch):
                 return Lease(
                     cluster_id=row.cluster_id,
-                    broker_epoch=row.broker_epoch,
+                    broker_epoch=stored.broker_epoch,
                     lease_ms=renewed.lease_ms,
                 )
         return None
 
     async def _find(
         self, connection: AsyncConnection, broker_id: int, *, lock: bool = False
-    ) -> Row[Any] | None:
-        query = select(
-            broker, (broker.c.lease_expires_at > func.now()).label("lease_is_live")
-        ).where(broker.c.broker_id == broker_id)
-        return (await connection.execute(query.with_for_update() if lock else query)).one_or_none()
+    ) -> rows.BrokerRow | None:
+        query = rows.SELECT_BROKERS.where(broker.c.broker_id == broker_id)
+        if lock:
+            query = query.with_for_update()
+        return await Query(rows.BrokerRow, query).one_or_none(connection)
 
     def _length_ms(self, is_stateless: bool) -> int:
         return self._stateless_lease_ms if is_stateless else self._lease_ms
@@ -307,7 +306,10 @@ class SqlBrokerStore:
         return func.clock_timestamp() + timedelta(milliseconds=self._length_ms(is_stateless))
 
     async def _registered_again(
-        self, changes: cluster_log.ClusterTransaction, existing: Row[Any], announced: BrokerInfo
+        self,
+        changes: cluster_log.ClusterTransaction,
+        existing: rows.BrokerRow,
+        announced: BrokerInfo,
     ) -> Lease:
         """Handles a repeated registration: updates the broker, keeping its epoch."""
         brokers = await rows.load_brokers(changes.connection)
@@ -330,7 +332,7 @@ class SqlBrokerStore:
     async def _registered(
         self,
         changes: cluster_log.ClusterTransaction,
-        existing: Row[Any] | None,
+        existing: rows.BrokerRow | None,
         announced: BrokerInfo,
     ) -> Lease:
         broker_epoch = changes.version + 1
@@ -437,7 +439,7 @@ def _is_used(broker_id: int) -> ColumnElement[bool]:
     )
 
 
-def _refuse_older(existing: Row[Any], announced: BrokerInfo) -> None:
+def _refuse_older(existing: rows.BrokerRow, announced: BrokerInfo) -> None:
     """Refuses a replaced process that reclaims its id while its successor is alive."""
     older = announced.incarnation in existing.replaced_incarnations
     if older and existing.alive and existing.lease_is_live:
@@ -448,7 +450,7 @@ def _refuse_older(existing: Row[Any], announced: BrokerInfo) -> None:
         )
 
 
-def _refuse_heartbeat(existing: Row[Any] | None, broker_id: int, broker_epoch: int) -> None:
+def _refuse_heartbeat(existing: rows.BrokerRow | None, broker_id: int, broker_epoch: int) -> None:
     metadata = {"brokerId": str(broker_id)}
     if existing is not None and existing.broker_epoch > broker_epoch:
         raise PreconditionError(

@@ -123,8 +123,8 @@ def not_initialized() -> RemoteStorageUnavailableError:
 
 async def current_version(connection: AsyncConnection) -> int:
     """Version of the cluster metadata; 0 before the cluster is initialized."""
-    rows = await _VERSION.rows(connection, {})
-    return int(rows[0][0]) if rows else 0
+    [(version,)] = await _VERSION.rows(connection, {}) or [(0,)]
+    return int(version)
 
 
 async def initialize_cluster(database: Database) -> None:

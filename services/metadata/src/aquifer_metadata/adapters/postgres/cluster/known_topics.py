@@ -5,7 +5,7 @@ rebuild or an undone deletion.
 import uuid
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import NewTopic, PartitionInfo
 from aquifer_core.config.definitions import refusal
@@ -28,7 +28,7 @@ from sqlalchemy import select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of, to_uuid
-from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.tables import cluster, topic
 from aquifer_metadata.domain.partitions import leadership
 
@@ -36,13 +36,26 @@ _MARKED: Final = RemotePartitionDeleteState.DELETE_PARTITION_MARKED
 _RESERVED: Final = 100
 """Kafka reserves the ids whose upper half is 0 and whose lower half is below this."""
 
+
+class _RemotePartitionRow(NamedTuple):
+    """A remote partition, with the highest epoch of its leaders and its segments."""
+
+    partition: int
+    topic: str
+    delete_state: int | None
+    leader_epoch: int
+
+
 # Same lock order as deletions and leader changes.
-_KNOWN = text("""
-SELECT p.partition, p.topic, p.delete_state, greatest(p.highest_leader_epoch, (
-  SELECT max(h.leader_epoch) FROM remote_log_epoch h
-  WHERE h.topic_id = p.topic_id AND h.partition = p.partition)) AS leader_epoch
-FROM remote_log_partition p WHERE p.topic_id = :topic_id ORDER BY p.partition FOR UPDATE OF p
-""")
+_KNOWN = Query(
+    _RemotePartitionRow,
+    text("""
+    SELECT p.partition, p.topic, p.delete_state, greatest(p.highest_leader_epoch, (
+      SELECT max(h.leader_epoch) FROM remote_log_epoch h
+      WHERE h.topic_id = p.topic_id AND h.partition = p.partition)) AS leader_epoch
+    FROM remote_log_partition p WHERE p.topic_id = :topic_id ORDER BY p.partition FOR UPDATE OF p
+    """),
+)
 
 _LOGS = text("SELECT partition, leader_epoch FROM coordinated_log WHERE topic_id = :topic_id")
 _WAS_LEFT_OUT = text("""
@@ -122,10 +135,10 @@ async def attached(
     assert new.topic_id is not None
     topic_id = to_uuid(new.topic_id)
     await _check_free(connection, new, topic_id)
-    rows = (await connection.execute(_KNOWN, {"topic_id": topic_id})).mappings().all()
+    rows = await _KNOWN.rows(connection, {"topic_id": topic_id})
     for row in rows:
         _check_fits(new, row, len(partitions))
-    epochs = {row["partition"]: row["leader_epoch"] for row in rows}
+    epochs = {row.partition: row.leader_epoch for row in rows}
     logs = (await connection.execute(_LOGS, {"topic_id": topic_id})).all()
     for number, leader_epoch in logs:
         _check_log_fits(new, number, len(partitions))
@@ -200,19 +213,19 @@ async def _check_free(connection: AsyncConnection, new: NewTopic, topic_id: uuid
         )
 
 
-def _check_fits(new: NewTopic, row: Columns, partitions: int) -> None:
-    if row["topic"] != new.name:
+def _check_fits(new: NewTopic, row: _RemotePartitionRow, partitions: int) -> None:
+    if row.topic != new.name:
         raise _invalid(
-            new, f"remote segments of topic id {new.topic_id} were written as {row['topic']!r}"
+            new, f"remote segments of topic id {new.topic_id} were written as {row.topic!r}"
         )
-    if row["partition"] >= partitions:
+    if row.partition >= partitions:
         raise InvalidRequestError(
-            f"topic id {new.topic_id} has a remote partition {row['partition']}; create enough"
+            f"topic id {new.topic_id} has a remote partition {row.partition}; create enough"
             " partitions to include it",
             reason=ErrorReason.INVALID_PARTITIONS,
             metadata={"topic": new.name},
         )
-    state = row["delete_state"]
+    state = row.delete_state
     if state is not None and state != int(_MARKED):
         name = RemotePartitionDeleteState(state).name
         raise PreconditionError(

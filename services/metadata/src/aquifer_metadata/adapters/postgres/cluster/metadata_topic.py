@@ -173,11 +173,11 @@ class SqlMetadataTopicStore:
         async def work(connection: AsyncConnection) -> None:
             await _lock_state(connection, topic_id, state)
             if not page.segments:
-                await connection.execute(write_statements.TAKE_PARTITION, partition)
+                await write_statements.TAKE_PARTITION.rows(connection, partition)
                 await _reset(connection, page, now_ms)
             for segment in page.segments:
-                version = await connection.scalar(write_statements.TAKE_PARTITION, partition)
-                values = segment_values(segment) | origin | {"version": version}
+                [locked] = await write_statements.TAKE_PARTITION.rows(connection, partition)
+                values = segment_values(segment) | origin | {"version": locked.version}
                 added = await connection.scalar(write_statements.ADD, values)
                 if added and segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
                     await references.reference(connection, values)

@@ -184,7 +184,7 @@ class PartitionFactory:
         if self._homes is None:
             leader = topic_partition.c.leader
             counts = select(leader, func.count()).where(rows.IS_COORDINATED).group_by(leader)
-            self._homes = Counter({row[0]: row[1] for row in await connection.execute(counts)})
+            self._homes = Counter(dict((await connection.execute(counts)).all()))
         made = homes.created(
             numbers, await self.brokers(connection), present=topic.partitions, load=self._homes
         )

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer.metadata.v1.roster_service_pb2 import ServiceReplica
 from aquifer_core.health.roster import SILENT, STOPPED, Replica
@@ -18,6 +18,18 @@ from aquifer_metadata.domain.roster.attendance import FORGOTTEN, SILENT_MS, Proc
 _AGE_MS: Final = "abs(1000 * extract(epoch FROM now() - {}))::bigint"
 # Reports are repeated, so they need not wait for a standby, which may be the thing that has failed.
 _LOCAL_COMMIT: Final = "set_config('synchronous_commit', 'local', true)"
+
+
+class _StoredProcess(NamedTuple):
+    """An element of the column `processes`. `report` is a `ServiceReplica` in hex."""
+
+    process_id: int
+    state: str
+    report: str
+    started_ago_ms: int
+    reported_ago_ms: int
+
+
 _EXCHANGE: Final = text(f"""
 WITH stored AS (
   INSERT INTO process AS p (process_id, service, state, report, started_at, reported_at)
@@ -93,7 +105,10 @@ class SqlRosterStore:
         ]
         [row] = await self._database.rows(_EXCHANGE, {"reports": json.dumps(rows)})
         self._unserved.set(row.unserved)
-        processes = {key: _process(*values) for key, *values in row.processes or ()}
+        processes = {
+            stored.process_id: _process(stored)
+            for stored in map(_StoredProcess._make, row.processes or ())
+        }
         return Roster(processes, row.owners, row.has_nodes, row.level or 0)
 
     async def mark(self, process_ids: Sequence[int], state: str) -> None:
@@ -104,7 +119,8 @@ def _encoded(replica: Replica) -> str:
     return replica_to_pb(replica).SerializeToString().hex()
 
 
-def _process(state: str, report: str, started_ago_ms: int, reported_ago_ms: int) -> Process:
-    replica = replica_from_pb(ServiceReplica.FromString(bytes.fromhex(report)))
-    state = STOPPED if state == FORGOTTEN else state
-    return Process(replica._replace(state=state, reported_ago_ms=reported_ago_ms), started_ago_ms)
+def _process(stored: _StoredProcess) -> Process:
+    replica = replica_from_pb(ServiceReplica.FromString(bytes.fromhex(stored.report)))
+    state = STOPPED if stored.state == FORGOTTEN else stored.state
+    replica = replica._replace(state=state, reported_ago_ms=stored.reported_ago_ms)
+    return Process(replica, stored.started_ago_ms)

@@ -5,6 +5,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
+from datetime import datetime
 from itertools import islice
 from sys import intern
 from typing import Any, Final, NamedTuple
@@ -30,7 +31,6 @@ from sqlalchemy import (
     ColumnElement,
     FromClause,
     Integer,
-    Row,
     Select,
     Text,
     Uuid,
@@ -47,6 +47,7 @@ from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.batched_update import update_of_rows
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, hosted_topic
 from aquifer_metadata.adapters.postgres.read_replica.guards import IS_READ_REPLICA
@@ -97,6 +98,86 @@ those of a read replica.
 """
 
 
+class BrokerRow(NamedTuple):
+    """A row of `broker`, and whether its lease ends in the future by the database's clock."""
+
+    broker_id: int
+    incarnation: str
+    replaced_incarnations: Sequence[str]
+    broker_epoch: int
+    endpoints: Sequence[Mapping[str, Any]]
+    rack: str
+    broker_log_address: str
+    log_dirs: Sequence[str]
+    alive: bool
+    lease_expires_at: datetime
+    features: Sequence[str]
+    topic_defaults: Mapping[str, str] | None
+    lease_is_live: bool
+
+
+SELECT_BROKERS: Final = select(
+    broker, (broker.c.lease_expires_at > func.now()).label("lease_is_live")
+)
+"""Selects a `BrokerRow` for each registered broker."""
+
+
+class PartitionRow(NamedTuple):
+    """A row of `topic_partition`. Its JSON objects have broker ids as keys."""
+
+    topic_id: uuid.UUID
+    partition: int
+    replicas: Sequence[int]
+    isr: Sequence[int]
+    leader: int
+    leader_epoch: int
+    partition_epoch: int
+    target_replicas: Sequence[int]
+    original_replicas: Sequence[int]
+    offline_replicas: Sequence[int]
+    last_known_isr: Sequence[int]
+    log_ends: Mapping[str, Mapping[str, Any]]
+    leader_recovering: bool
+    shard: int
+    directories: Mapping[str, str]
+    missing_replicas: Mapping[str, int]
+    min_resume_offset: int
+    reported_end: int
+    resumed_at: Sequence[Sequence[int]]
+
+    @property
+    def key(self) -> PartitionKey:
+        """The primary key."""
+        return self.topic_id, self.partition
+
+
+class _HostedPartitionRow(NamedTuple):
+    """A partition, its topic's name, and whether the topic is in the trash."""
+
+    partition: PartitionRow
+    name: str
+    is_hidden: bool
+
+    @property
+    def key(self) -> PartitionKey:
+        """The primary key."""
+        return self.partition.key
+
+
+class _TopicRow(NamedTuple):
+    topic_id: uuid.UUID
+    name: str
+    configs: Mapping[str, str]
+    is_hidden: bool
+
+
+class GapRow(NamedTuple):
+    """A row of `offset_gap`."""
+
+    topic_id: uuid.UUID
+    gap: Gap
+
+
 class StoredPartition(NamedTuple):
     """A partition, its topic's name, and whether the topic allows unclean elections."""
 
@@ -145,7 +226,7 @@ def names_one_of(
     return tuple_(topic_name, partition).in_(select(func.unnest(topics), func.unnest(numbers)))
 
 
-def broker_from_row(row: Row[Any]) -> topology.BrokerInfo:
+def broker_from_row(row: BrokerRow) -> topology.BrokerInfo:
     """Converts a row of `broker`."""
     features, level = previous_release.split_level(row.features)
     return topology.BrokerInfo(
@@ -178,31 +259,27 @@ def broker_values(value: topology.BrokerInfo) -> dict[str, Any]:
     }
 
 
-def partition_from_row(row: Sequence[Any]) -> topology.PartitionInfo:
-    """Converts a row that begins with the columns of `topic_partition`.
-
-    Reading them by name would take twice as long.
-    """
-    _, number, replicas, isr, leader, leader_epoch, partition_epoch, *rest = row
-    target, original, offline, last_known_isr, log_ends, is_recovering, shard, *rest = rest
-    directories, missing, min_resume_offset, *_ = rest
+def partition_from_row(row: PartitionRow) -> topology.PartitionInfo:
+    """Converts a row of `topic_partition`."""
     return topology.PartitionInfo(
-        partition=number,
-        replicas=tuple(replicas),
-        isr=tuple(isr),
-        leader=leader,
-        leader_epoch=leader_epoch,
-        partition_epoch=partition_epoch,
-        target_replicas=tuple(target),
-        original_replicas=tuple(original),
-        offline_replicas=tuple(offline),
-        last_known_isr=tuple(last_known_isr),
-        log_ends={int(broker_id): topology.LogEnd(**end) for broker_id, end in log_ends.items()},
-        leader_recovering=is_recovering,
-        shard=shard,
-        directories={int(broker_id): intern(place) for broker_id, place in directories.items()},
-        missing_replicas={int(broker_id): end for broker_id, end in missing.items()},
-        min_resume_offset=min_resume_offset,
+        partition=row.partition,
+        replicas=tuple(row.replicas),
+        isr=tuple(row.isr),
+        leader=row.leader,
+        leader_epoch=row.leader_epoch,
+        partition_epoch=row.partition_epoch,
+        target_replicas=tuple(row.target_replicas),
+        original_replicas=tuple(row.original_replicas),
+        offline_replicas=tuple(row.offline_replicas),
+        last_known_isr=tuple(row.last_known_isr),
+        log_ends={
+            int(broker_id): topology.LogEnd(**end) for broker_id, end in row.log_ends.items()
+        },
+        leader_recovering=row.leader_recovering,
+        shard=row.shard,
+        directories={int(broker_id): intern(place) for broker_id, place in row.directories.items()},
+        missing_replicas={int(broker_id): end for broker_id, end in row.missing_replicas.items()},
+        min_resume_offset=row.min_resume_offset,
     )
 
 
@@ -233,8 +310,8 @@ async def load_brokers(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> tuple[topology.BrokerInfo, ...]:
     """Returns the brokers that meet conditions, sorted by id."""
-    rows = await connection.execute(select(broker).where(*conditions).order_by(broker.c.broker_id))
-    return tuple(broker_from_row(row) for row in rows)
+    query = SELECT_BROKERS.where(*conditions).order_by(broker.c.broker_id)
+    return tuple(map(broker_from_row, await Query(BrokerRow, query).rows(connection)))
 
 
 async def load_broker_defaults(connection: AsyncConnection) -> BrokerDefaults:
@@ -302,26 +379,25 @@ async def load_bare_topics(
     connection: AsyncConnection, *conditions: ColumnElement[bool], among: FromClause = topic
 ) -> dict[uuid.UUID, topology.TopicInfo]:
     """Returns the topics that meet conditions on `among`, without their partitions, by id in the order of names."""
-    is_hidden = among.c.get("is_hidden", false())
+    is_hidden = among.c.get("is_hidden", false()).label("is_hidden")
     query = select(among.c.topic_id, among.c.name, among.c.configs, is_hidden).where(*conditions)
-    if not (rows := (await connection.execute(query.order_by(among.c.name))).all()):
+    if not (rows := await Query(_TopicRow, query.order_by(among.c.name)).rows(connection)):
         return {}
     gaps: dict[uuid.UUID, list[Gap]] = defaultdict(list)
     recorded = (
         select(offset_gap).join(among, among.c.topic_id == offset_gap.c.topic_id).where(*conditions)
     )
-    for topic_id, *gap in await connection.execute(recorded.order_by(*offset_gap.primary_key)):
-        gaps[topic_id].append(Gap(*gap))
+    for row in await Query(GapRow, recorded.order_by(*offset_gap.primary_key)).rows(connection):
+        gaps[row.topic_id].append(row.gap)
 
-    def convert(row: Sequence[Any]) -> tuple[uuid.UUID, topology.TopicInfo]:
-        topic_id, name, configs, is_hidden = row
-        return topic_id, topology.TopicInfo(
-            topic_id=from_uuid(topic_id),
-            name=name,
+    def convert(row: _TopicRow) -> tuple[uuid.UUID, topology.TopicInfo]:
+        return row.topic_id, topology.TopicInfo(
+            topic_id=from_uuid(row.topic_id),
+            name=row.name,
             partitions=(),
-            gaps=tuple(gaps.get(topic_id, ())),
-            configs=configs,
-            is_hidden=is_hidden,
+            gaps=tuple(gaps.get(row.topic_id, ())),
+            configs=row.configs,
+            is_hidden=row.is_hidden,
         )
 
     return dict(await TransactionSlices(connection).map(convert, rows))
@@ -349,15 +425,15 @@ async def _load_states(
     connection: AsyncConnection, query: Select[Any]
 ) -> defaultdict[uuid.UUID, list[topology.PartitionInfo]]:
     states: defaultdict[uuid.UUID, list[topology.PartitionInfo]] = defaultdict(list)
-    async for rows in _partition_pages(connection, query):
+    async for rows in _partition_pages(connection, PartitionRow, query):
         for row in rows:
-            states[row[0]].append(partition_from_row(row))
+            states[row.topic_id].append(partition_from_row(row))
     return states
 
 
-async def _partition_pages(
-    connection: AsyncConnection, query: Select[Any]
-) -> AsyncIterator[Sequence[Row[Any]]]:
+async def _partition_pages[R: (PartitionRow, _HostedPartitionRow)](
+    connection: AsyncConnection, row_type: type[R], query: Select[Any]
+) -> AsyncIterator[Sequence[R]]:
     """Yields the rows of a query of `topic_partition` in the order of their keys, a few at a time.
 
     The driver converts a whole result without a pause, and a server-side cursor would stay open if
@@ -366,11 +442,20 @@ async def _partition_pages(
     key = tuple_(*topic_partition.primary_key)
     page = query = query.order_by(*topic_partition.primary_key).limit(_ROWS_PER_STEP + 1)
     while True:
-        rows = (await connection.execute(page)).all()
+        rows = await Query(row_type, page).rows(connection)
         yield rows
         if len(rows) <= _ROWS_PER_STEP:
             return
-        page = query.where(key > (rows[-1].topic_id, rows[-1].partition))
+        page = query.where(key > rows[-1].key)
+
+
+class _HostedState(NamedTuple):
+    """A converted `_HostedPartitionRow`."""
+
+    topic_id: uuid.UUID
+    name: str
+    is_hidden: bool
+    state: topology.PartitionInfo
 
 
 async def load_partitions(
@@ -385,34 +470,34 @@ async def load_partitions(
         .where(*conditions)
     )
     states = [
-        (row[0], row.name, row.is_hidden, partition_from_row(row))
-        async for rows in _partition_pages(connection, query)
+        _HostedState(
+            row.partition.topic_id, row.name, row.is_hidden, partition_from_row(row.partition)
+        )
+        async for rows in _partition_pages(connection, _HostedPartitionRow, query)
         for row in rows
     ]
     # Read once per topic: joined to the partitions, large configs would be unpacked for each of them.
     topics = await load_election_configs(
-        connection, has_id_of(hosted_topic.c.topic_id, {topic_id for topic_id, *_ in states})
+        connection, has_id_of(hosted_topic.c.topic_id, {found.topic_id for found in states})
     )
 
-    def stored(
-        topic_id: uuid.UUID, name: str, is_hidden: bool, state: topology.PartitionInfo
-    ) -> StoredPartition:
-        configs = topics[topic_id]
+    def stored(found: _HostedState) -> StoredPartition:
+        configs = topics[found.topic_id]
         return StoredPartition(
-            (topic_id, state.partition),
-            name,
-            state,
-            is_true(configs, UNCLEAN_ELECTION)
-            and registered.issuperset(state.replicas)
+            key=(found.topic_id, found.state.partition),
+            topic=found.name,
+            state=found.state,
+            unclean=is_true(configs, UNCLEAN_ELECTION)
+            and registered.issuperset(found.state.replicas)
             # No client waits for a hidden partition, so no record is given up for it.
-            and not (may_have_placeholders(configs) or is_hidden),
-            has_homes(configs),
-            diskless_mode(configs) == "leader",
-            is_hidden,
+            and not (may_have_placeholders(configs) or found.is_hidden),
+            coordinated=has_homes(configs),
+            leader_based=diskless_mode(configs) == "leader",
+            is_hidden=found.is_hidden,
         )
 
-    present = (found for found in states if found[0] in topics)
-    return await TransactionSlices(connection).map(lambda found: stored(*found), present)
+    present = (found for found in states if found.topic_id in topics)
+    return await TransactionSlices(connection).map(stored, present)
 
 
 def has_homes(configs: Mapping[str, str]) -> bool:

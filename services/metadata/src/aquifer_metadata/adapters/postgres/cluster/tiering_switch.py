@@ -5,24 +5,35 @@ the deletion time, so that late calls from that deletion are recognized and get 
 """
 
 import uuid
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
+from aquifer_metadata.adapters.postgres.engine.query import Query
 
 _FINISHED: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 
+
+class _DeletionRow(NamedTuple):
+    partition: int
+    topic: str
+    delete_state: int
+    has_segments: bool
+
+
 # Same lock order as deletions and leader changes.
-_DELETIONS: Final = text("""
-SELECT p.partition, p.topic, p.delete_state, EXISTS (
-  SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition) AS remembered
-FROM remote_log_partition p WHERE p.topic_id = :topic_id AND p.delete_state IS NOT NULL
-ORDER BY p.partition FOR UPDATE OF p
-""")
+_DELETIONS: Final = Query(
+    _DeletionRow,
+    text("""
+    SELECT p.partition, p.topic, p.delete_state, EXISTS (
+      SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition) AS has_segments
+    FROM remote_log_partition p WHERE p.topic_id = :topic_id AND p.delete_state IS NOT NULL
+    ORDER BY p.partition FOR UPDATE OF p
+    """),
+)
 
 # The kept start stays for the segments in the trash. Its first step loses its start, because
 # untiered records were dropped.
@@ -50,9 +61,9 @@ async def check_deletions_finished(connection: AsyncConnection, topic_id: uuid.U
         PreconditionError: remote data is still being deleted (INVALID_PARTITION_TRANSITION);
             metadata keys `from`, `partition`.
     """
-    rows = (await connection.execute(_DELETIONS, {"topic_id": topic_id})).mappings().all()
+    rows = await _DELETIONS.rows(connection, {"topic_id": topic_id})
     for row in rows:
-        if row["delete_state"] != _FINISHED or row["remembered"]:
+        if row.delete_state != _FINISHED or row.has_segments:
             raise _not_yet(row)
     return bool(rows)
 
@@ -65,11 +76,11 @@ async def reopen(
     await connection.execute(_REOPEN, values)
 
 
-def _not_yet(row: Columns) -> PreconditionError:
-    state = RemotePartitionDeleteState(row["delete_state"]).name
+def _not_yet(row: _DeletionRow) -> PreconditionError:
+    state = RemotePartitionDeleteState(row.delete_state).name
     return PreconditionError(
-        f"remote data of {row['topic']}-{row['partition']} is still being deleted ({state});"
+        f"remote data of {row.topic}-{row.partition} is still being deleted ({state});"
         " wait for the managers to finish, then enable tiering again",
         reason=ErrorReason.INVALID_PARTITION_TRANSITION,
-        metadata={"from": state, "to": "", "partition": str(row["partition"])},
+        metadata={"from": state, "to": "", "partition": str(row.partition)},
     )

@@ -12,18 +12,22 @@ from aquifer_core.cluster_metadata.trash import TrashRules
 from aquifer_core.concurrency.shielding import shielded
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
-from sqlalchemy import Row, select
+from sqlalchemy import select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import SERVER_RUN
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
 from aquifer_metadata.adapters.postgres.cluster.trash_rules import BrokerTrashRules
-from aquifer_metadata.adapters.postgres.cluster.updates.deltas import load_delta
+from aquifer_metadata.adapters.postgres.cluster.updates.deltas import (
+    CLUSTER_HEAD,
+    ClusterHead,
+    load_delta,
+)
 from aquifer_metadata.adapters.postgres.cluster.updates.topic_image import TopicImage
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
-from aquifer_metadata.adapters.postgres.tables import broker_config, cluster
+from aquifer_metadata.adapters.postgres.tables import broker_config
 from aquifer_metadata.domain.trash import TrashPolicy
 
 _MAX_WATCHERS_PER_READ: Final = 10_000
@@ -163,7 +167,7 @@ class SqlClusterWatch:
         missing = set(positions) - found.keys()
 
         async def work(connection: AsyncConnection) -> dict[_Position, ClusterUpdate]:
-            head = (await connection.execute(select(cluster))).one_or_none()
+            head = await CLUSTER_HEAD.one_or_none(connection)
             loaded = {}
             for position in missing:
                 version, accepts_partial = position
@@ -183,7 +187,7 @@ class SqlClusterWatch:
         return [found.get(position) for position in positions]
 
     async def _load_snapshot(self, connection: AsyncConnection) -> ClusterUpdate:
-        head = (await connection.execute(select(cluster))).one_or_none()
+        head = await CLUSTER_HEAD.one_or_none(connection)
         configs = await connection.execute(select(broker_config))
         loaded = replace(
             await self._image.load(connection),
@@ -202,7 +206,7 @@ class SqlClusterWatch:
         return self._snapshot
 
 
-def _completed(update: ClusterUpdate, head: Row[Any], trash: BrokerTrashRules) -> ClusterUpdate:
+def _completed(update: ClusterUpdate, head: ClusterHead, trash: BrokerTrashRules) -> ClusterUpdate:
     """Adds what every update carries from the row of `cluster`."""
     return replace(
         update,

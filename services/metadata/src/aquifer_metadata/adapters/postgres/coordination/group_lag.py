@@ -13,17 +13,19 @@ import uuid
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from decimal import Decimal
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.lag import EndOffsets, GroupLag, LagKind, LagSummary
 from aquifer_core.ids import KafkaUuid
-from sqlalchemy import Row, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.client_text import ClientText
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_marks import Subject, changes_since
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 
 _PARTITION_LAGS: Final = {
     # The position is the one that OffsetFetch returns: see `without_lost_records`.
@@ -65,8 +67,22 @@ _PLANNER: Final = text("""
 SELECT set_config('enable_seqscan', 'off', true), set_config('plan_cache_mode', 'force_custom_plan', true),
   set_config('jit', 'off', true)
 """)
+
+
+class _LagRow(NamedTuple):
+    """A group's lag in a topic, and the number and the sum of all groups' lags in it."""
+
+    group_id: str
+    topic_id: KafkaUuid
+    lag: Decimal
+    total_count: int
+    total_lag: Decimal
+
+
 _QUERIES: Final = {
-    kind: text(f"""
+    kind: Query(
+        _LagRow,
+        text(f"""
         WITH led AS MATERIALIZED (
           SELECT ends.*, (SELECT name FROM topic WHERE topic_id = ends.topic_id) AS topic, resumed_at
           FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:end_offsets AS bigint[]))
@@ -87,7 +103,8 @@ _QUERIES: Final = {
           FROM summed
           WINDOW topic AS (PARTITION BY topic_id)) ranked
         WHERE rank <= :limit
-    """).columns(group_id=ClientText)
+    """).columns(group_id=ClientText),
+    )
     for kind, lags in _PARTITION_LAGS.items()
 }
 _CONSUMED: Final = {
@@ -166,7 +183,7 @@ class SqlGroupLagStore:
         largest = defaultdict[KafkaUuid, list[GroupLag]](list)
         if outdated:
             for row in await self._sum(kind, broker_id, outdated, limit):
-                topic_id = from_uuid(row.topic_id)
+                topic_id = row.topic_id
                 largest[topic_id].append(GroupLag(row.group_id, topic_id, int(row.lag)))
                 topics[topic_id] = _TopicLags(
                     topics[topic_id].ends, largest[topic_id], row.total_count, int(row.total_lag)
@@ -194,7 +211,7 @@ class SqlGroupLagStore:
 
     async def _sum(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
-    ) -> Sequence[Row[Any]]:
+    ) -> Sequence[_LagRow]:
         values = {
             "topic_ids": [to_uuid(topic_id) for topic_id, offsets in ends.items() for _ in offsets],
             "partitions": [number for offsets in ends.values() for number in offsets],
@@ -203,9 +220,9 @@ class SqlGroupLagStore:
             "limit": limit,
         }
 
-        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
+        async def work(connection: AsyncConnection) -> Sequence[_LagRow]:
             await connection.execute(_PLANNER)
-            return (await connection.execute(_QUERIES[kind], values)).all()
+            return await _QUERIES[kind].rows(connection, values)
 
         return await self._database.snapshot(work)
 

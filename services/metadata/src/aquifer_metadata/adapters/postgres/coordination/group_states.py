@@ -8,7 +8,7 @@ from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState, Stor
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid
-from sqlalchemy import Insert, Row, bindparam, delete, exists, literal, or_, select, text, tuple_
+from sqlalchemy import Insert, bindparam, delete, exists, literal, or_, select, text, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -20,6 +20,7 @@ from aquifer_metadata.adapters.postgres.coordination.fencing import (
 )
 from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.tables import group_state, share_state, topic_partition
 
 _SHARE = share_state.c
@@ -47,6 +48,18 @@ class _Put(NamedTuple):
     group_id: str
     group: StoredGroup
     expected_version: int
+
+
+class _ShareRow(NamedTuple):
+    """A row of `share_state`. Each of `ranges` has the fields of a `DeliveryRange`."""
+
+    group_id: str
+    topic_id: KafkaUuid
+    partition: int
+    start_offset: int
+    ranges: Sequence[tuple[int, int, int, bool]]
+    token: int
+    sequence: int
 
 
 class SqlGroupStateStore:
@@ -102,7 +115,7 @@ class SqlGroupStateStore:
         query = query.order_by(*key).limit(limit)
         if after is not None:
             query = query.where(tuple_(*key) > (UUID(bytes=after.topic_id.raw), after.partition))
-        return [_state(row) for row in await self._database.rows(query)]
+        return [_state(row) for row in await self._database.fetch(Query(_ShareRow, query))]
 
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination
@@ -149,7 +162,7 @@ class SqlGroupStateStore:
             if await connection.scalar(group.with_for_update(read=True, key_share=True)) is None:
                 raise ConcurrentUpdateError(f"group {group_id!r} does not exist; join it first")
             await connection.execute(_note_partitions(group_id, topic_id))
-            row = (await connection.execute(claim)).one()
+            [row] = await Query(_ShareRow, claim).rows(connection)
             if await connection.scalar(current_epoch) != leader_epoch:
                 raise ConcurrentUpdateError(f"leader epoch {leader_epoch} is not current")
             return _state(row)
@@ -220,9 +233,9 @@ def _values(state: ShareState) -> dict[str, Any]:
     }
 
 
-def _state(row: Row[Any]) -> ShareState:
+def _state(row: _ShareRow) -> ShareState:
     return ShareState(
-        topic_id=KafkaUuid(row.topic_id.bytes),
+        topic_id=row.topic_id,
         partition=row.partition,
         start_offset=row.start_offset,
         ranges=tuple(DeliveryRange(*state_range) for state_range in row.ranges),

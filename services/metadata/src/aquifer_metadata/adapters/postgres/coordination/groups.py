@@ -162,7 +162,11 @@ class SqlGroupStore:
                 GroupOffset(
                     topic=row.topic,
                     partition=row.partition,
-                    **{name: row._mapping[name] for name in _VALUES},
+                    offset=row.offset,
+                    leader_epoch=row.leader_epoch,
+                    metadata=row.metadata,
+                    commit_timestamp_ms=row.commit_timestamp_ms,
+                    retention_ms=row.retention_ms,
                 ),
                 row.resumed_at or (),
             )

@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import (
@@ -14,7 +14,7 @@ from aquifer_core.cluster_metadata.transactions import (
 )
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from sqlalchemy import BigInteger, Row, bindparam, case, cast, func, select, text, true, update
+from sqlalchemy import BigInteger, bindparam, case, cast, func, select, text, true, update
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -23,6 +23,7 @@ from aquifer_metadata.adapters.postgres.coordination.fencing import FencedBatche
 from aquifer_metadata.adapters.postgres.coordination.pending_offsets import Staging, resolve, stage
 from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import MAX_COUNTER
 from aquifer_metadata.adapters.postgres.tables import (
     UNFINISHED_TRANSACTION,
@@ -48,6 +49,33 @@ DELETE FROM transaction_log WHERE ctid = ANY (ARRAY(
   ORDER BY updated_ms LIMIT {_EXPIRY_BATCH} FOR UPDATE SKIP LOCKED))
 """)
 
+
+class TransactionRow(NamedTuple):
+    """A row of `transaction_log`.
+
+    Attributes:
+        producer, previous_producer, marker_producer: Each is a producer's id and epoch.
+        partitions: Each is a topic id, the topic's name and a number.
+    """
+
+    transactional_id: str
+    producer: Sequence[int]
+    previous_producer: Sequence[int]
+    marker_producer: Sequence[int]
+    phase: str
+    partitions: Sequence[tuple[str, str, int]]
+    cluster_version: int
+    has_offsets: bool
+    timed_out: bool
+    timeout_ms: int
+    started_ms: int
+    updated_ms: int
+    coordinator_epoch: int
+    version: int
+    last_ended: bytes
+    decided_epoch: int
+
+
 # Versions start at the clock, so that an id that expires and returns never repeats one.
 _CREATE: Final = (
     insert(transaction_log)
@@ -72,15 +100,17 @@ _LATEST: Final = (
     .lateral()
 )
 _CURRENT: Final = select(_LATEST).select_from(_NAMED.join(_LATEST, true()))
+_GET: Final = Query(TransactionRow, _CURRENT)
 _FOUND: Final = _CURRENT.subquery().c
-_TAKE_OVER: Final = (
+_TAKE_OVER: Final = Query(
+    TransactionRow,
     update(transaction_log)
     .where(
         _COLUMNS.transactional_id == _FOUND.transactional_id,
         _COLUMNS.version.between(_FOUND.version, MAX_COUNTER),
     )
     .values(TAKEOVER)
-    .returning(transaction_log)
+    .returning(transaction_log),
 )
 _IS_NEXT: Final = "stored.version = given.version - 1"
 
@@ -106,7 +136,7 @@ class SqlTransactionLog:
         return state
 
     async def get_all(self, transactional_ids: Sequence[str]) -> list[Transaction | None]:
-        rows = await self._database.rows(_CURRENT, {"ids": list(set(transactional_ids))})
+        rows = await self._database.fetch(_GET, {"ids": list(set(transactional_ids))})
         states = {row.transactional_id: transaction_from_row(row) for row in rows}
         return list(map(states.get, transactional_ids))
 
@@ -132,7 +162,9 @@ class SqlTransactionLog:
         if unfinished_only:
             query = query.where(text(UNFINISHED_TRANSACTION))
         after = ""
-        while rows := await self._database.rows(query.where(_COLUMNS.transactional_id > after)):
+        while rows := await self._database.fetch(
+            Query(TransactionRow, query.where(_COLUMNS.transactional_id > after))
+        ):
             yield [transaction_from_row(row) for row in rows]
             after = rows[-1].transactional_id
 
@@ -178,7 +210,7 @@ async def _take_over(
 ) -> list[Transaction | ConcurrentUpdateError | None]:
     """Of two takeovers of one id, the earlier is refused. Two coordinators must never have the same epoch."""
     places = {key: place for place, key in enumerate(ids)}
-    rows = await connection.execute(_TAKE_OVER, {"ids": sorted(places)})
+    rows = await _TAKE_OVER.rows(connection, {"ids": sorted(places)})
     states = {row.transactional_id: transaction_from_row(row) for row in rows}
     return [
         states.get(key)
@@ -225,7 +257,7 @@ def transaction_values(transaction: Transaction) -> dict[str, Any]:
     return values
 
 
-def transaction_from_row(row: Row[Any]) -> Transaction:
+def transaction_from_row(row: TransactionRow) -> Transaction:
     """Converts a row of `transaction_log`."""
     values = row._asdict()
     values |= {name: ProducerIdentity(*values[name]) for name in _PRODUCERS}

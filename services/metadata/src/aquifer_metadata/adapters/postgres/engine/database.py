@@ -30,7 +30,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.runtime.backoff import Backoff
 from psycopg.pq import PipelineStatus
-from sqlalchemy import Executable, Row, RowMapping, event, text
+from sqlalchemy import Executable, Row, event, text
 from sqlalchemy.exc import (
     DataError,
     DBAPIError,
@@ -51,6 +51,7 @@ from aquifer_metadata.adapters.postgres.engine.kept_connections import KeptConne
 from aquifer_metadata.adapters.postgres.engine.login import choose_login
 from aquifer_metadata.adapters.postgres.engine.pool_metrics import POOLS, PoolMetrics
 from aquifer_metadata.adapters.postgres.engine.primary import NOT_PRIMARY, Connector
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.engine.session import (
     Pooling,
     apply_local_settings,
@@ -289,9 +290,11 @@ class Database(AbstractAsyncContextManager["Database"]):
         """Runs one query as `read` does, and returns its rows."""
         return (await self.read(lambda connection: connection.execute(query, values))).all()
 
-    async def mappings(self, query: Executable, values: _Values) -> Sequence[RowMapping]:
-        """Runs one query as `read` does, and returns its rows keyed by column name."""
-        return [row._mapping for row in await self.rows(query, values)]
+    async def fetch[R: tuple[object, ...]](
+        self, query: Query[R], values: _Values | None = None
+    ) -> list[R]:
+        """Runs one query as `read` does, and returns its rows with named and typed fields."""
+        return await self.read(lambda connection: query.rows(connection, values))
 
     async def scalar(self, query: Executable, values: _Values | None = None) -> Any:
         """Runs one query as `read` does, and returns its first value; None without rows."""

@@ -1,13 +1,20 @@
 """Runs hot statements directly on psycopg, avoiding SQLAlchemy's overhead."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 import psycopg
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.tracing import statement_span
+
+
+class DriverResult(NamedTuple):
+    """The names of a result's columns, and its rows."""
+
+    columns: list[str]
+    rows: list[Sequence[Any]]
 
 
 class DriverStatement:
@@ -26,7 +33,11 @@ class DriverStatement:
     async def rows(
         self, connection: AsyncConnection, values: Mapping[str, Any]
     ) -> list[Sequence[Any]]:
-        """Returns all rows."""
+        """Returns all rows as plain tuples. `Query` gives names to the columns."""
+        return (await self.execute(connection, values)).rows
+
+    async def execute(self, connection: AsyncConnection, values: Mapping[str, Any]) -> DriverResult:
+        """Runs the statement, and returns its whole result."""
         pooled = connection.sync_connection
         assert pooled is not None
         driver = cast("psycopg.AsyncConnection[Sequence[Any]]", pooled.connection.driver_connection)
@@ -39,7 +50,8 @@ class DriverStatement:
         with statement_span(pooled, self.text):
             try:
                 cursor = await driver.execute(self.text + plan, values, prepare=True)
-                return await cursor.fetchall()
+                rows = await cursor.fetchall()
+                return DriverResult(_column_names(cursor), rows)
             except psycopg.Error as error:
                 if lost := driver.closed:
                     await connection.invalidate(error)
@@ -52,3 +64,10 @@ class DriverStatement:
                     connection_invalidated=lost,
                     dialect=pooled.dialect,
                 ) from error
+
+
+def _column_names(cursor: psycopg.AsyncCursor[Sequence[Any]]) -> list[str]:
+    """Reads only the names, because `cursor.description` also looks up each column's type."""
+    result = cursor.pgresult
+    assert result is not None
+    return [(result.fname(number) or b"").decode() for number in range(result.nfields)]

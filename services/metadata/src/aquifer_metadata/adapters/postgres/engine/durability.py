@@ -11,7 +11,7 @@ replaced, each of which every role can see.
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.errors import AquiferError
@@ -21,6 +21,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.domain.durability import (
     Basis,
     DurabilityReport,
@@ -43,26 +44,46 @@ SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'checkpointer'
   AND coalesce(wait_event, '') NOT IN ('CheckpointerMain', 'CheckpointWriteDelay'))
 """)
 _MAX_CALLERS: Final = 4096
+
+
+class _ServerRow(NamedTuple):
+    """What the server says of itself. Each of `receivers` is a name, and whether it is a standby."""
+
+    server_run: str
+    configured_at: datetime
+    at: datetime
+    has_fsync: bool
+    standby_names: str
+    receivers: Sequence[tuple[str, bool]]
+    idle_slots: Sequence[str]
+
+
 # A crash resets the statistics, but does not restart the postmaster. pg_basebackup confirms
 # nothing. Only roles with pg_read_all_stats see LSNs, so others know a WAL archiver only by its
 # name.
-_OBSERVE: Final = DriverStatement("""
-SELECT concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()),
-  pg_conf_load_time(), statement_timestamp(), current_setting('fsync') = 'on',
-  current_setting('synchronous_standby_names'),
-  (SELECT coalesce(
-     json_agg(json_build_array(
-       application_name,
-       application_name NOT IN ('pg_receivewal', 'barman_receive_wal')
-         AND (flush_lsn IS NULL OR replay_lsn IS NOT NULL)
-         AND NOT EXISTS (
-           SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active_pid = pid))),
-     '[]')
-   FROM pg_stat_replication
-   WHERE application_name NOT IN ('pg_basebackup', 'barman_streaming_backup')),
-  ARRAY(
-    SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active)
-""")
+_OBSERVE: Final = Query(
+    _ServerRow,
+    DriverStatement("""
+    SELECT concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()) AS server_run,
+      pg_conf_load_time() AS configured_at,
+      statement_timestamp() AS at,
+      current_setting('fsync') = 'on' AS has_fsync,
+      current_setting('synchronous_standby_names') AS standby_names,
+      (SELECT coalesce(
+         json_agg(json_build_array(
+           application_name,
+           application_name NOT IN ('pg_receivewal', 'barman_receive_wal')
+             AND (flush_lsn IS NULL OR replay_lsn IS NOT NULL)
+             AND NOT EXISTS (
+               SELECT FROM pg_replication_slots WHERE slot_type = 'logical' AND active_pid = pid))),
+         '[]')
+       FROM pg_stat_replication
+       WHERE application_name NOT IN ('pg_basebackup', 'barman_streaming_backup')) AS receivers,
+      ARRAY(
+        SELECT slot_name::text FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active
+      ) AS idle_slots
+    """),
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,17 +168,16 @@ class Durability:
     async def _observe(self, callers: Sequence[None]) -> list[_Observation]:
         database = self._database.reserved
         async with database.deadline(statements=1):
-            [row] = await database.read(lambda connection: _OBSERVE.rows(connection, {}))
-        server_run, configured_at, at, has_fsync, standby_names, receivers, idle_slots = row
+            [row] = await database.fetch(_OBSERVE)
         observation = _Observation(
-            server_run=server_run,
-            configured_at=configured_at,
-            at=at,
+            server_run=row.server_run,
+            configured_at=row.configured_at,
+            at=row.at,
             replication=Replication(
-                has_fsync=has_fsync,
-                requirement=Requirement.parse(standby_names),
-                receivers=[Receiver(name, is_standby) for name, is_standby in receivers],
-                idle_slots=idle_slots,
+                has_fsync=row.has_fsync,
+                requirement=Requirement.parse(row.standby_names),
+                receivers=[Receiver(name, is_standby) for name, is_standby in row.receivers],
+                idle_slots=row.idle_slots,
             ),
         )
         if self._proof is not None and not observation.continues(self._proof):

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from sqlalchemy import text
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 
 _PAGE: Final = 2_000
 _MAX_PAGES: Final = 10
@@ -20,13 +21,6 @@ _LAST_SEQUENCE: Final = 2**63 - 1
 _NEWEST: Final = text("""
 WITH newest AS (SELECT max(sequence) AS sequence FROM remote_log_segment_event) SELECT coalesce(sequence, 0) FROM newest
 """)
-_ENTRIES: Final = text("""
-SELECT e.* FROM unnest(CAST(:firsts AS bigint[]), CAST(:lasts AS bigint[])) WITH ORDINALITY AS r (first, last, number),
-LATERAL (
-  SELECT sequence, topic_id, partition, version FROM remote_log_segment_event
-  WHERE sequence BETWEEN r.first AND r.last ORDER BY sequence LIMIT :page) e
-ORDER BY r.number, e.sequence LIMIT :page
-""")
 
 
 class Entry(NamedTuple):
@@ -36,6 +30,22 @@ class Entry(NamedTuple):
     topic_id: uuid.UUID
     partition: int
     version: int
+
+
+_ENTRIES: Final = Query(
+    Entry,
+    text("""
+    SELECT e.*
+    FROM unnest(CAST(:firsts AS bigint[]), CAST(:lasts AS bigint[]))
+        WITH ORDINALITY AS r (first, last, number),
+      LATERAL (
+        SELECT sequence, topic_id, partition, version
+        FROM remote_log_segment_event
+        WHERE sequence BETWEEN r.first AND r.last
+        ORDER BY sequence LIMIT :page) e
+    ORDER BY r.number, e.sequence LIMIT :page
+    """),
+)
 
 
 class _Gap(NamedTuple):
@@ -92,7 +102,7 @@ class HistoryTail:
             "lasts": [*(gap.last for gap in self._gaps), _LAST_SEQUENCE],
             "page": _PAGE,
         }
-        return [Entry(*row) for row in await self._database.rows(_ENTRIES, values)]
+        return await self._database.fetch(_ENTRIES, values)
 
     def _passed(self, entries: list[Entry], following: int) -> None:
         """Moves past new entries, which are in order, and leaves the numbers that they skip as gaps."""

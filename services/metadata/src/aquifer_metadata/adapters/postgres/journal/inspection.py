@@ -6,7 +6,7 @@ Rounds are read before chunks, so a checkpoint in between hides nothing.
 import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_core.cluster_metadata.wal import PinReason, WalFileId
@@ -16,13 +16,14 @@ from aquifer_core.journal.entries import Bounds, Kind, split_entries
 from aquifer_core.journal.logs import LogKey, log_key, split_key
 from aquifer_core.journal.placeholder import Coordinates, encoded_coordinates
 from aquifer_core.journal.rounds import decode_rounds
-from sqlalchemy import Row, text
+from sqlalchemy import text
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.journal.coordinators import describe_coordinators
-from aquifer_metadata.adapters.postgres.wal.catalog import NOW_MS, pin_reason
+from aquifer_metadata.adapters.postgres.wal.catalog import NOW_MS, PinState, pin_reason
 from aquifer_metadata.adapters.postgres.wal.guards import KEEPS_WAL_FILES
 from aquifer_metadata.domain.wal import Coordinators, EpochPins
 
@@ -62,23 +63,45 @@ _RANGES: Final = text("""
 SELECT topic_id, partition, array_agg(ARRAY[first_wal_epoch, last_wal_epoch]) AS ranges FROM coordinated_chunk
 WHERE CAST(:topic_id AS uuid) IS NULL OR topic_id = :topic_id GROUP BY topic_id, partition
 """)
-_STATES: Final = text(f"""
-SELECT topic_id, partition, coalesce(t.name, r.topic, '') AS topic, tp.leader, r.delete_state,
-  {KEEPS_WAL_FILES} AS paused,
-  k.epoch > (SELECT wal_floor FROM cluster) AS recent,
-  greatest({NOW_MS} - k.epoch, 0) AS oldest_age_ms,
-  l.shard IS NOT NULL AS has_log,
-  s.lease_expires_at > clock_timestamp() AS has_owner,
-  EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = k.topic_id) AS is_in_trash
-FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS bigint[]))
-  k (topic_id, partition, epoch)
-LEFT JOIN coordinated_log l USING (topic_id, partition)
-LEFT JOIN topic_partition tp USING (topic_id, partition)
-LEFT JOIN remote_log_partition r USING (topic_id, partition)
-LEFT JOIN {HOSTED} t USING (topic_id)
-LEFT JOIN journal_shard s ON s.shard = l.shard
-ORDER BY 3, topic_id, partition
-""")
+
+
+class _LogStateRow(NamedTuple):
+    """A partition that needs WAL files.
+
+    Attributes:
+        has_owner: Whether a coordinator has the lease on the log's shard, or None without a log.
+    """
+
+    topic_id: uuid.UUID
+    partition: int
+    topic: str
+    oldest_age_ms: int
+    has_log: bool
+    has_owner: bool | None
+    state: PinState
+
+
+_STATES: Final = Query(
+    _LogStateRow,
+    text(f"""
+    SELECT topic_id, partition, coalesce(t.name, r.topic, '') AS topic,
+      greatest({NOW_MS} - k.epoch, 0) AS oldest_age_ms,
+      l.shard IS NOT NULL AS has_log,
+      s.lease_expires_at > clock_timestamp() AS has_owner,
+      tp.leader, r.delete_state,
+      {KEEPS_WAL_FILES} AS paused,
+      k.epoch > (SELECT wal_floor FROM cluster) AS recent,
+      EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = k.topic_id) AS is_in_trash
+    FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS bigint[]))
+      k (topic_id, partition, epoch)
+    LEFT JOIN coordinated_log l USING (topic_id, partition)
+    LEFT JOIN topic_partition tp USING (topic_id, partition)
+    LEFT JOIN remote_log_partition r USING (topic_id, partition)
+    LEFT JOIN {HOSTED} t USING (topic_id)
+    LEFT JOIN journal_shard s ON s.shard = l.shard
+    ORDER BY 3, topic_id, partition
+    """),
+)
 
 
 class SqlJournalInspection:
@@ -101,7 +124,7 @@ class SqlJournalInspection:
         for row in await self._database.rows(_RANGES, {"topic_id": topic_id and to_uuid(topic_id)}):
             with_chunks.add(key := _key(row.topic_id, row.partition))
             ranges[key].update(map(tuple, row.ranges))
-        states = await self._database.rows(
+        states = await self._database.fetch(
             _STATES,
             {
                 "topic_ids": [to_uuid(split_key(key)[0]) for key in ranges],
@@ -172,13 +195,13 @@ class SqlJournalInspection:
                 after = page[-1].sequence
 
 
-def _pins(row: Row[Any], ranges: Collection[tuple[int, int]]) -> EpochPins:
-    reason = pin_reason(row)
+def _pins(row: _LogStateRow, ranges: Collection[tuple[int, int]]) -> EpochPins:
+    reason = pin_reason(row.state)
     if row.has_owner is False and reason in (PinReason.GRACE_PERIOD, PinReason.NOT_RELEASED):
         reason = PinReason.NO_COORDINATOR
     return EpochPins(
         topic_id_partition=TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition),
-        leader=NO_LEADER if row.leader is None else row.leader,
+        leader=NO_LEADER if row.state.leader is None else row.state.leader,
         oldest_age_ms=row.oldest_age_ms,
         reason=reason,
         epochs=sorted(ranges),

@@ -30,7 +30,7 @@ class ShardChooser:
         shards = await describe_shards(connection)
         return cls(
             loads={info.shard: info.load for info in shards.shards},
-            totals=Counter({row[0]: row[1] for row in await connection.execute(_TOTALS)}),
+            totals=Counter(dict((await connection.execute(_TOTALS)).all())),
             coordinators=len(shards.candidates),
         )
 

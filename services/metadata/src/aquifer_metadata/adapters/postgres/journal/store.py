@@ -5,7 +5,7 @@ import json
 import uuid
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
@@ -40,6 +40,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS, at_least
 from aquifer_metadata.adapters.postgres.journal import producers
 from aquifer_metadata.adapters.postgres.recovery import positions
@@ -142,17 +143,66 @@ UPDATE journal_shard s SET owner = '', problem = '', lease_expires_at = to_times
   ORDER BY impediment <> '', (s.shard = ANY (wanted)) IS FALSE, seen_at DESC LIMIT 1), '')
 WHERE shard = :shard AND term = :term AND owner <> ''
 """)
-_SHARDS: Final = DriverStatement(f"""
-WITH {_CURRENT_SHARDS}
-SELECT cluster_id, wal_epoch, wal_floor, (
-    SELECT jsonb_object_agg(address, wanted) FROM coordinator
-    WHERE wanted IS NOT NULL AND impediment = '' AND seen_at > now() - interval '3 seconds'),
-  ARRAY(SELECT address FROM coordinator WHERE impediment = '{_UNREACHABLE}' AND seen_at > now() - interval '3 seconds'),
-  shard, term, lease_expires_at > clock_timestamp(), owner,
-  owner = '' AND address IN (SELECT address FROM coordinator WHERE seen_at > now() - interval '3 seconds'), address,
-  head_sequence, head_hash, checkpoint_sequence, floor, problem, load, batches_per_s
-FROM cluster LEFT JOIN shards ON true ORDER BY shard
-""")
+
+
+class _ShardRow(NamedTuple):
+    """A shard. With `is_standby`, it has no owner, and `address` is that of a running standby."""
+
+    shard: int
+    term: int
+    is_leased: bool
+    owner: str
+    is_standby: bool
+    address: str
+    head_sequence: int
+    head_hash: bytes
+    checkpoint_sequence: int
+    floor: int
+    report: ShardReport
+
+
+class _JournalRow(NamedTuple):
+    """One shard if there is any, after the columns that every row repeats.
+
+    Attributes:
+        candidates: The shards that each working coordinator wants, by its address.
+        unreachable: The addresses of the coordinators that brokers cannot reach.
+    """
+
+    cluster_id: str
+    wal_epoch: int
+    wal_floor: int
+    candidates: Mapping[str, Sequence[int]] | None
+    unreachable: Sequence[str]
+    shard: _ShardRow | None
+
+
+_SHARDS: Final = Query(
+    _JournalRow,
+    DriverStatement(f"""
+    WITH {_CURRENT_SHARDS}
+    SELECT cluster_id, wal_epoch, wal_floor,
+      (SELECT jsonb_object_agg(address, wanted)
+       FROM coordinator
+       WHERE wanted IS NOT NULL AND impediment = '' AND seen_at > now() - interval '3 seconds'
+      ) AS candidates,
+      ARRAY(
+        SELECT address
+        FROM coordinator
+        WHERE impediment = '{_UNREACHABLE}' AND seen_at > now() - interval '3 seconds'
+      ) AS unreachable,
+      shard, term,
+      lease_expires_at > clock_timestamp() AS is_leased,
+      owner,
+      owner = ''
+        AND address IN (SELECT address FROM coordinator WHERE seen_at > now() - interval '3 seconds')
+        AS is_standby,
+      address, head_sequence, head_hash, checkpoint_sequence, floor, problem, load, batches_per_s
+    FROM cluster
+    LEFT JOIN shards ON true
+    ORDER BY shard
+    """),
+)
 # A rebuild holds the lease without an address, until it has set the head. It may leave out a shard
 # of an earlier generation.
 _IS_BEHIND: Final = text(f"""
@@ -193,23 +243,70 @@ SELECT sequence, data FROM (
 ) sized WHERE before < 4000000 ORDER BY sequence
 """)
 _KEYS: Final = "CAST(:topic_id AS uuid[]), CAST(:partition AS int[])"
-_CHUNKS: Final = text(f"""
-SELECT * FROM (
-  SELECT place, page.*, sum(length(entries)) OVER (ORDER BY place, end_offset) - length(entries) AS before
-  FROM unnest({_KEYS}, CAST(:offset AS bigint[])) WITH ORDINALITY k (topic_id, partition, start, place), LATERAL (
-    SELECT * FROM coordinated_chunk c WHERE (c.topic_id, c.partition) = (k.topic_id, k.partition) AND end_offset > start
-    ORDER BY end_offset LIMIT 32) page
-) sized WHERE before < 500000 ORDER BY place, end_offset
-""")
+
+
+class _ChunkRow(NamedTuple):
+    """A chunk. `place` is the position of its log in the request, from 1."""
+
+    place: int
+    start_offset: int
+    end_offset: int
+    first_wal_epoch: int
+    last_wal_epoch: int
+    entries: bytes
+
+
+_CHUNKS: Final = Query(
+    _ChunkRow,
+    text(f"""
+    SELECT place, start_offset, end_offset, first_wal_epoch, last_wal_epoch, entries
+    FROM (
+      SELECT place, page.*,
+        sum(length(entries)) OVER (ORDER BY place, end_offset) - length(entries) AS before
+      FROM unnest({_KEYS}, CAST(:offset AS bigint[]))
+          WITH ORDINALITY k (topic_id, partition, start, place),
+        LATERAL (
+          SELECT *
+          FROM coordinated_chunk c
+          WHERE (c.topic_id, c.partition) = (k.topic_id, k.partition) AND end_offset > start
+          ORDER BY end_offset LIMIT 32) page) sized
+    WHERE before < 500000
+    ORDER BY place, end_offset
+    """),
+)
 # Encoding these arrays as text would take most of a checkpoint's time.
 _BINARY_KEYS: Final = "CAST(%(topic_id)b AS uuid[]), CAST(%(partition)b AS int[])"
 _NAMED: Final = f"unnest({_BINARY_KEYS}) n (topic_id, partition)"
 _READ_LOGS: Final = f"""
-SELECT topic_id, partition, end_offset, {{}}, {", ".join(Bounds._fields)}
+SELECT topic_id, partition, end_offset, {{}} AS producers, {", ".join(Bounds._fields)}
 FROM coordinated_log l JOIN {_NAMED} USING (topic_id, partition) WHERE shard = %(shard)s
 """
-_LOGS: Final = DriverStatement(_READ_LOGS.format(producers.PARTS))
-_BRIEF_LOGS: Final = DriverStatement(_READ_LOGS.format(producers.BRIEF))
+
+
+class _LogRow(NamedTuple):
+    """A log, with the snapshots that together are its producers."""
+
+    topic_id: KafkaUuid
+    partition: int
+    end_offset: int
+    producers: Sequence[bytes]
+    bounds: Bounds
+
+
+_LOGS: Final = Query(_LogRow, DriverStatement(_READ_LOGS.format(producers.PARTS)))
+
+
+class _BriefLogRow(NamedTuple):
+    """A log, with the brief form of its producers."""
+
+    topic_id: KafkaUuid
+    partition: int
+    end_offset: int
+    producers: bytes
+    bounds: Bounds
+
+
+_BRIEF_LOGS: Final = Query(_BriefLogRow, DriverStatement(_READ_LOGS.format(producers.BRIEF)))
 _QUIET_LOGS: Final = text("""
 SELECT topic_id, partition FROM coordinated_log WHERE shard = :shard AND length(producers) > 0
   AND (producers_stored_at IS NULL OR extract(epoch FROM now() - producers_stored_at) >= CAST(:quiet_s AS float8))
@@ -377,29 +474,41 @@ class SqlJournalStore:
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
         return [
             StoredLog(
-                _key(topic_id, partition), Bounds(*bounds), end, producers.snapshot_from(parts)
+                log_key(row.topic_id, row.partition),
+                row.bounds,
+                row.end_offset,
+                producers.snapshot_from(row.producers),
             )
-            for topic_id, partition, end, parts, *bounds in await self._read(_LOGS, shard, keys)
+            for row in await self._database.fetch(_LOGS, {"shard": shard, **_key_columns(keys)})
         ]
 
     async def brief_logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
         return [
-            StoredLog(_key(topic_id, partition), Bounds(*bounds), end, brief)
-            for topic_id, partition, end, brief, *bounds in await self._read(
-                _BRIEF_LOGS, shard, keys
+            StoredLog(
+                log_key(row.topic_id, row.partition), row.bounds, row.end_offset, row.producers
+            )
+            for row in await self._database.fetch(
+                _BRIEF_LOGS, {"shard": shard, **_key_columns(keys)}
             )
         ]
 
     async def quiet_logs(self, shard: int, quiet_ms: int) -> Sequence[LogKey]:
         rows = await self._database.rows(_QUIET_LOGS, {"shard": shard, "quiet_s": quiet_ms / 1000})
-        return [_key(*row) for row in rows]
+        return [_key(topic_id, partition) for topic_id, partition in rows]
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
         keys = list(offsets)
         values = {"offset": list(offsets.values()), **_key_columns(keys)}
         return [
-            Chunk(keys[row.place - 1], *(getattr(row, name) for name in Chunk._fields[1:]))
-            for row in await self._database.rows(_CHUNKS, values)
+            Chunk(
+                key=keys[row.place - 1],
+                start_offset=row.start_offset,
+                end_offset=row.end_offset,
+                first_wal_epoch=row.first_wal_epoch,
+                last_wal_epoch=row.last_wal_epoch,
+                entries=row.entries,
+            )
+            for row in await self._database.fetch(_CHUNKS, values)
         ]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
@@ -454,12 +563,6 @@ class SqlJournalStore:
 
         return await self._database.snapshot(work)
 
-    async def _read(
-        self, statement: DriverStatement, shard: int, keys: Collection[LogKey]
-    ) -> Sequence[Sequence[Any]]:
-        values = {"shard": shard, **_key_columns(keys)}
-        return await self._database.read(lambda connection: statement.rows(connection, values))
-
 
 async def _amend(
     connection: AsyncConnection, common: dict[str, Any], logs: Sequence[StoredLog]
@@ -473,32 +576,33 @@ async def _amend(
 
 async def describe_shards(connection: AsyncConnection) -> Shards:
     """Reads the shards, and the coordinators that can take them."""
-    if not (rows := await _SHARDS.rows(connection, {})):
+    if not (rows := await _SHARDS.rows(connection)):
         raise change_log.not_initialized()
-    cluster_id, wal_epoch, wal_floor, candidates, unreachable = rows[0][:5]
+    common = rows[0]
+    candidates = common.candidates or {}
     return Shards(
-        cluster_id=cluster_id,
-        wal_epoch=wal_epoch,
-        wal_floor=wal_floor,
-        shards=tuple(_shard(row[5:]) for row in rows if row[5] is not None),
-        candidates={address: frozenset(wanted) for address, wanted in (candidates or {}).items()},
-        unreachable=frozenset(unreachable),
+        cluster_id=common.cluster_id,
+        wal_epoch=common.wal_epoch,
+        wal_floor=common.wal_floor,
+        shards=tuple(_shard(row.shard) for row in rows if row.shard is not None),
+        candidates={address: frozenset(wanted) for address, wanted in candidates.items()},
+        unreachable=frozenset(common.unreachable),
     )
 
 
-def _shard(row: Sequence[Any]) -> ShardInfo:
-    shard, term, is_leased, owner, is_standby, address, sequence, head_hash, *rest = row
-    checkpointed, floor, *reported = rest
-    report = ShardReport(*reported) if is_leased else ShardReport()
+def _shard(row: _ShardRow) -> ShardInfo:
+    report = row.report if row.is_leased else ShardReport()
     return ShardInfo(
-        shard=shard,
-        term=term,
-        owner=owner if is_leased else "",
-        address=address if is_leased or is_standby else "",
-        head=Head(sequence, head_hash),
-        checkpoint_sequence=checkpointed,
-        floor=floor,
-        **report._asdict(),
+        shard=row.shard,
+        term=row.term,
+        owner=row.owner if row.is_leased else "",
+        address=row.address if row.is_leased or row.is_standby else "",
+        head=Head(row.head_sequence, row.head_hash),
+        checkpoint_sequence=row.checkpoint_sequence,
+        floor=row.floor,
+        problem=report.problem,
+        load=report.load,
+        batches_per_s=report.batches_per_s,
     )
 
 

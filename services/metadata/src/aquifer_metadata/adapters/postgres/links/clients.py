@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
@@ -21,6 +21,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     has_text_of,
     to_uuid,
 )
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
     broker_config,
@@ -156,6 +157,20 @@ async def copy_offsets(
     )
 
 
+class _OffsetRow(NamedTuple):
+    group_id: str
+    topic: str
+    partition: int
+    offset: int
+
+
+class _ShareStartRow(NamedTuple):
+    group_id: str
+    topic_id: KafkaUuid
+    partition: int
+    start_offset: int
+
+
 async def copied_page(
     connection: AsyncConnection, topics: Mapping[str, str], after: pb.CopiedOffset | None
 ) -> list[pb.CopiedOffset]:
@@ -169,8 +184,13 @@ async def copied_page(
         )
     query = query.where(own.commit_timestamp_ms == _COPIED).order_by(*key).limit(_PAGE)
     return [
-        pb.CopiedOffset(group_id=group_id, topic_id=ids[name], partition=number, offset=offset)
-        for group_id, name, number, offset in await connection.execute(query)
+        pb.CopiedOffset(
+            group_id=row.group_id,
+            topic_id=ids[row.topic],
+            partition=row.partition,
+            offset=row.offset,
+        )
+        for row in await Query(_OffsetRow, query).rows(connection)
     ]
 
 
@@ -186,13 +206,13 @@ async def share_page(
     query = query.where(own.token == 0, own.start_offset >= 0).order_by(*key).limit(_PAGE)
     return [
         pb.CopiedOffset(
-            group_id=group_id,
-            topic_id=str(from_uuid(topic_id)),
-            partition=number,
-            offset=offset,
+            group_id=row.group_id,
+            topic_id=str(row.topic_id),
+            partition=row.partition,
+            offset=row.start_offset,
             is_share=True,
         )
-        for group_id, topic_id, number, offset in await connection.execute(query)
+        for row in await Query(_ShareStartRow, query).rows(connection)
     ]
 
 

@@ -1,7 +1,8 @@
 """Refuses what would break a link: brokers without tiering, the metadata topic, and an unsafe deletion."""
 
+import uuid
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.gaps import offsets_text
@@ -18,6 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers, to_uuid
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.journal.coordinators import require_coordinator
 from aquifer_metadata.adapters.postgres.links.rows import load_promotion
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
@@ -41,11 +43,25 @@ WHERE topic_id = ANY(CAST(:topic_ids AS uuid[]))
     SELECT FROM remote_log_segment s
     WHERE s.topic_id = t.topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
 """)
-_GAPS: Final = text("""
-SELECT topic_id, partition, greatest(start_offset, earliest_log_offset), end_offset
-FROM offset_gap LEFT JOIN remote_log_partition USING (topic_id, partition)
-WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) ORDER BY 1, 2, 3
-""")
+
+
+class _GapRow(NamedTuple):
+    """The part of a gap that is not below the log start."""
+
+    topic_id: uuid.UUID
+    partition: int
+    start_offset: int
+    end_offset: int
+
+
+_GAPS: Final = Query(
+    _GapRow,
+    text("""
+    SELECT topic_id, partition, greatest(start_offset, earliest_log_offset) AS start_offset, end_offset
+    FROM offset_gap LEFT JOIN remote_log_partition USING (topic_id, partition)
+    WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) ORDER BY 1, 2, 3
+    """),
+)
 
 
 async def check_may_link(connection: AsyncConnection) -> None:
@@ -143,12 +159,10 @@ async def _lost_copies(connection: AsyncConnection, stored: pb.StoredLink) -> st
     promoted = {to_uuid(KafkaUuid.parse(topic.topic_id)): topic for topic in stored.promoted}
     if not (stored.link.bootstrap and promoted):
         return ""
-    for topic_id, number, start, end in await connection.execute(
-        _GAPS, {"topic_ids": list(promoted)}
-    ):
-        topic = promoted[topic_id]
+    for gap in await _GAPS.rows(connection, {"topic_ids": list(promoted)}):
+        topic, number = promoted[gap.topic_id], gap.partition
         copied = topic.end_offsets[number] if number < len(topic.end_offsets) else 0
-        if lost := range(start, min(end, copied)):
+        if lost := range(gap.start_offset, min(gap.end_offset, copied)):
             return (
                 f"{topic.name}-{number} has lost the offsets {offsets_text(lost)}, which the "
                 "source may still have; copy those records yourself, and add --force"

@@ -130,7 +130,7 @@ async def raise_start(
     # First, because the deletion of a topic takes its locks in this order.
     await declare_starts(connection, [DeclaredStart(where.topic_id, where.partition, offset)])
     await _lock_topics(connection, name, [where])
-    version = (await take_partition(connection, where, None))["version"]
+    version = (await take_partition(connection, where, None)).version
     [extent] = await _extents(connection, [where])
     if offset > extent.start_offset:
         values = {"offset": offset, "leader_epoch": extent.leader_epoch, "version": version}
@@ -161,15 +161,18 @@ async def finish_segments(
     }
     await connection.execute(_LOCK_PARTITIONS, keys)
     ids = {"segment_ids": [segment_uuid(update.segment_id) for update in updates]}
-    found = (await connection.execute(statements.FIND_ALL, ids)).mappings()
-    rows = {(from_uuid(row["topic_id"]), row["partition"], row["segment_id"]): row for row in found}
+    found = await statements.FIND_ALL.rows(connection, ids)
+    rows = {
+        (from_uuid(row.topic_id), row.partition, row.segment.segment_id): row.segment
+        for row in found
+    }
     due = []
     for update, extent in zip(updates, await _extents(connection, partitions), strict=True):
         where = update.segment_id.topic_id_partition
         row = rows.get((where.topic_id, where.partition, segment_uuid(update.segment_id)))
-        if row is None or row["state"] not in (_STARTED, _FINISHED):
+        if row is None or row.state not in (_STARTED, _FINISHED):
             raise ConcurrentUpdateError(f"segment {update.segment_id.id} was rolled back")
-        if row["state"] == _STARTED:
+        if row.state == _STARTED:
             segment = segment_from_row(where, row).with_update(update)
             _check_continues(segment, extent)
             due.append((update, segment, extent.leader_epoch))
@@ -181,7 +184,7 @@ async def finish_segments(
         if number not in applied:  # It overlaps segments below the log start.
             partition = await take_partition(connection, segment.topic_id_partition, None)
             step = {"from_state": int(_STARTED), "reason": update.reason, **origin}
-            step |= {"writer_leader_epoch": epoch, "version": partition["version"]}
+            step |= {"writer_leader_epoch": epoch, "version": partition.version}
             await apply_update(connection, _STARTED, _FINISHED, segment_values(segment) | step)
 
 

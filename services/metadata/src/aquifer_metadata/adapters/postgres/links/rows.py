@@ -7,6 +7,7 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.linked import LINKED, Linked, link_of
 from aquifer_core.config.protection import PROTECTED
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.escaping import shortened
 from google.protobuf import json_format
 from sqlalchemy import Boolean, ColumnElement, func, literal_column, select, text
@@ -14,7 +15,7 @@ from sqlalchemy.dialects.postgresql import JSONB, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
-from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.tables import link, link_run, topic, topic_partition
 
 HOLD_MS: Final = 10_000
@@ -32,6 +33,16 @@ _PARTITIONS: Final = (
     .where(topic_partition.c.topic_id == topic.c.topic_id)
     .scalar_subquery()
 )
+
+
+class _LinkedTopicRow(NamedTuple):
+    """A linked topic. `state` is the value of its config that names the link."""
+
+    name: str
+    topic_id: KafkaUuid
+    state: str
+    partitions: int
+    is_protected: bool | None
 
 
 class OwnTopic(NamedTuple):
@@ -98,25 +109,27 @@ async def list_topics(
     """Lists the topics of one link or of all, by the name of their link, each sorted by name."""
     state = topic.c.configs[LINKED].astext
     is_protected = topic.c.configs[PROTECTED].astext != "false"
-    query = select(topic.c.name, topic.c.topic_id, state, _PARTITIONS, is_protected).where(
-        IS_LINKED
-    )
+    query = select(
+        topic.c.name,
+        topic.c.topic_id,
+        state.label("state"),
+        _PARTITIONS.label("partitions"),
+        is_protected.label("is_protected"),
+    ).where(IS_LINKED)
     if link_name and "\0" not in link_name:
         query = query.where(func.split_part(state, ",", 1) == link_name)
     found: dict[str, list[pb.LinkedTopic]] = {}
-    for name, topic_id, value, partitions, protected in await connection.execute(
-        query.order_by(topic.c.name)
-    ):
-        if linked := link_of({LINKED: value}):
+    for row in await Query(_LinkedTopicRow, query.order_by(topic.c.name)).rows(connection):
+        if linked := link_of({LINKED: row.state}):
             found.setdefault(linked.link, []).append(
                 pb.LinkedTopic(
-                    name=name,
-                    topic_id=str(from_uuid(topic_id)),
+                    name=row.name,
+                    topic_id=str(row.topic_id),
                     source_topic_id=linked.source_topic_id,
-                    partitions=partitions,
+                    partitions=row.partitions,
                     sealed=linked.is_sealed,
                     link=linked.link,
-                    is_protected=protected,
+                    is_protected=row.is_protected,
                 )
             )
     return found

@@ -1,7 +1,8 @@
 """`ReadReplicaSource` on PostgreSQL."""
 
+import uuid
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.access import ResourceType
 from aquifer_core.cluster_metadata.gaps import Gap
@@ -19,11 +20,12 @@ from aquifer_core.errors import InvalidConfigurationError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.escaping import shortened
-from sqlalchemy import Row, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.read_replica.changes import changes_since
 from aquifer_metadata.adapters.postgres.read_replica.guards import source_of
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
@@ -32,10 +34,25 @@ from aquifer_metadata.domain.read_replica.ports import RecentReport
 from aquifer_metadata.domain.read_replica.ranges import TieredEpoch, served_range
 
 _SHOWN_CLUSTERS: Final = 10
-_CLUSTERS: Final = text("""
-SELECT cluster_id, false AS is_kafka, EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) AS is_used FROM cluster
-UNION SELECT cluster_id, true, true FROM kafka_broker ORDER BY 1
-""")
+
+
+class _ClusterRow(NamedTuple):
+    """The cluster of broker nodes, which is unused beside Apache Kafka, or one of Apache Kafka."""
+
+    cluster_id: str
+    is_kafka: bool
+    is_used: bool
+
+
+_CLUSTERS: Final = Query(
+    _ClusterRow,
+    text("""
+    SELECT cluster_id, false AS is_kafka,
+      EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) AS is_used
+    FROM cluster
+    UNION SELECT cluster_id, true, true FROM kafka_broker ORDER BY 1
+    """),
+)
 _NEWEST_EPOCH: Final = (
     "(SELECT coalesce(max(leader_epoch), 0) FROM remote_log_epoch e WHERE e.topic_id = t.topic_id)"
 )
@@ -47,50 +64,57 @@ _NODES_PROTECT: Final = f"""
      removed_broker_enforced_acls)
  FROM cluster)
 """
-_NODE_TOPICS: Final = text(f"""
-SELECT topic_id, name,
-  (SELECT max(partition) + 1 FROM topic_partition p WHERE p.topic_id = t.topic_id),
-  {_NEWEST_EPOCH},
-  {_NODES_PROTECT}
-    OR coalesce(
-      configs ->> '{PROTECTED}' <> 'false', CASE WHEN NOT configs ? '{LINKED}' THEN false END)
-FROM topic t
-WHERE lower(trim(configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true'
-ORDER BY name
-""")
+_NODE_TOPICS: Final = Query(
+    SourceTopic,
+    text(f"""
+    SELECT topic_id, name,
+      (SELECT max(partition) + 1 FROM topic_partition p WHERE p.topic_id = t.topic_id) AS partitions,
+      {_NEWEST_EPOCH} AS leader_epoch,
+      {_NODES_PROTECT}
+        OR coalesce(
+          configs ->> '{PROTECTED}' <> 'false', CASE WHEN NOT configs ? '{LINKED}' THEN false END)
+        AS is_protected
+    FROM topic t
+    WHERE lower(trim(configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true'
+    ORDER BY name
+    """),
+)
 # The last report of a stopped broker counts, unless a later report has another topic of that name.
 # A topic that was restored from the trash counts once it has all its segments, and yields its name
 # to any that Kafka has.
-KAFKA_TOPICS: Final = text(f"""
-SELECT DISTINCT ON (name) topic_id, name, partitions, {_NEWEST_EPOCH},
-  (SELECT bool_or(has_authorizer) FROM kafka_broker WHERE cluster_id = :cluster_id)
-FROM (
-    SELECT unnest(topic_ids) AS topic_id, max(reported_at) AS reported_at
-    FROM kafka_broker
-    WHERE cluster_id = :cluster_id
-    GROUP BY 1
-    UNION ALL
-    SELECT topic_id, '-infinity'
-    FROM kafka_topic k
-    WHERE cluster_id = :cluster_id
-      AND restored_from IS NOT NULL
-      AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = k.topic_id)
-      AND NOT EXISTS (SELECT FROM trash_request WHERE unserved_id = k.topic_id)) t,
-  LATERAL (
-    SELECT min(topic) AS name, max(partition) + 1 AS partitions
+KAFKA_TOPICS: Final = Query(
+    SourceTopic,
+    text(f"""
+    SELECT DISTINCT ON (name) topic_id, name, partitions, {_NEWEST_EPOCH} AS leader_epoch,
+      (SELECT bool_or(has_authorizer) FROM kafka_broker WHERE cluster_id = :cluster_id) AS is_protected
     FROM (
-      (SELECT topic, partition
-       FROM kafka_partition p
-       WHERE p.topic_id = t.topic_id
-       ORDER BY partition DESC LIMIT 1)
-      UNION ALL
-      (SELECT topic, partition
-       FROM remote_log_partition p
-       WHERE p.topic_id = t.topic_id
-       ORDER BY partition DESC LIMIT 1)) last) named
-WHERE name IS NOT NULL
-ORDER BY name, reported_at DESC, topic_id
-""")
+        SELECT unnest(topic_ids) AS topic_id, max(reported_at) AS reported_at
+        FROM kafka_broker
+        WHERE cluster_id = :cluster_id
+        GROUP BY 1
+        UNION ALL
+        SELECT topic_id, '-infinity'
+        FROM kafka_topic k
+        WHERE cluster_id = :cluster_id
+          AND restored_from IS NOT NULL
+          AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = k.topic_id)
+          AND NOT EXISTS (SELECT FROM trash_request WHERE unserved_id = k.topic_id)) t,
+      LATERAL (
+        SELECT min(topic) AS name, max(partition) + 1 AS partitions
+        FROM (
+          (SELECT topic, partition
+           FROM kafka_partition p
+           WHERE p.topic_id = t.topic_id
+           ORDER BY partition DESC LIMIT 1)
+          UNION ALL
+          (SELECT topic, partition
+           FROM remote_log_partition p
+           WHERE p.topic_id = t.topic_id
+           ORDER BY partition DESC LIMIT 1)) last) named
+    WHERE name IS NOT NULL
+    ORDER BY name, reported_at DESC, topic_id
+    """),
+)
 _OWN: Final = "(x.topic_id, x.partition) = (w.topic_id, w.partition)"
 _OF_EPOCH: Final = f"{_OWN} AND x.leader_epoch = h.leader_epoch AND x.referenced"
 # A hole between the segments of a restored topic may be filled later, unless its restore has ended and has accepted it.
@@ -108,71 +132,107 @@ FROM (
   WHERE {_OWN}) s
 WHERE reached < s.start_offset
 """
+
+
+class _RangeRow(NamedTuple):
+    """What the database knows of a partition's offsets.
+
+    Attributes:
+        latest_epochs: The leader epochs that Apache Kafka has reported, each with its first offset.
+        resumed_at: The same for the epochs in which a broker node's log resumed after a loss.
+        leader_epoch: None if no broker has reported the partition.
+        tiered: The fields of a `TieredEpoch` for each of the newest epochs with segments.
+        gaps: The fields of each `Gap`.
+    """
+
+    start_offset: int
+    latest_epochs: Sequence[tuple[int, int]] | None
+    resumed_at: Sequence[tuple[int, int]] | None
+    leader_epoch: int | None
+    is_restored: bool
+    tiered: Sequence[Sequence[Any]] | None
+    gaps: Sequence[Sequence[Any]] | None
+
+
 # The first segment shows an expiry sooner than Kafka's report does. A gap before it is a loss,
 # which leaves the log start alone.
-_RANGES: Final = text(f"""
-SELECT
-  greatest(
-    0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset,
-    least(
-      (SELECT min(start_offset)
-       FROM remote_log_segment x
-       WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}),
-      (SELECT min(start_offset) FROM offset_gap x WHERE {_OWN}))) AS start_offset,
-  k.latest_epochs, p.resumed_at,
-  coalesce(p.leader_epoch, k.leader_epoch) AS leader_epoch,
-  t.restored_from IS NOT NULL AS is_restored,
-  (SELECT json_agg(
-     json_build_array(
-       h.leader_epoch, h.highest_offset,
-       (SELECT min(start_offset) FROM remote_log_segment_epoch x WHERE {_OF_EPOCH}),
-       (SELECT max_timestamp_ms
-        FROM remote_log_segment
-        WHERE segment_id = (
-          SELECT segment_id
-          FROM remote_log_segment_epoch x
-          WHERE {_OF_EPOCH}
-          ORDER BY start_offset DESC LIMIT 1)))
-     ORDER BY h.leader_epoch DESC)
-   FROM (SELECT * FROM remote_log_epoch x WHERE {_OWN} ORDER BY leader_epoch DESC LIMIT 16) h
-  ) AS tiered,
-  CASE
-    WHEN t.restored_from IS NOT NULL THEN ({_NOT_RESTORED})
-    ELSE (
-      SELECT json_agg(json_build_array(partition, start_offset, end_offset, accepted))
-      FROM offset_gap x
-      WHERE {_OWN})
-  END AS gaps
-FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]))
-  WITH ORDINALITY w (topic_id, partition, position)
-LEFT JOIN remote_log_partition r USING (topic_id, partition)
-LEFT JOIN coordinated_log l USING (topic_id, partition)
-LEFT JOIN kafka_partition k USING (topic_id, partition)
-LEFT JOIN topic_partition p USING (topic_id, partition)
-LEFT JOIN kafka_topic t USING (topic_id)
-ORDER BY position
-""")
+_RANGES: Final = Query(
+    _RangeRow,
+    text(f"""
+    SELECT
+      greatest(
+        0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset,
+        least(
+          (SELECT min(start_offset)
+           FROM remote_log_segment x
+           WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}),
+          (SELECT min(start_offset) FROM offset_gap x WHERE {_OWN}))) AS start_offset,
+      k.latest_epochs, p.resumed_at,
+      coalesce(p.leader_epoch, k.leader_epoch) AS leader_epoch,
+      t.restored_from IS NOT NULL AS is_restored,
+      (SELECT json_agg(
+         json_build_array(
+           h.leader_epoch, h.highest_offset,
+           (SELECT min(start_offset) FROM remote_log_segment_epoch x WHERE {_OF_EPOCH}),
+           (SELECT max_timestamp_ms
+            FROM remote_log_segment
+            WHERE segment_id = (
+              SELECT segment_id
+              FROM remote_log_segment_epoch x
+              WHERE {_OF_EPOCH}
+              ORDER BY start_offset DESC LIMIT 1)))
+         ORDER BY h.leader_epoch DESC)
+       FROM (SELECT * FROM remote_log_epoch x WHERE {_OWN} ORDER BY leader_epoch DESC LIMIT 16) h
+      ) AS tiered,
+      CASE
+        WHEN t.restored_from IS NOT NULL THEN ({_NOT_RESTORED})
+        ELSE (
+          SELECT json_agg(json_build_array(partition, start_offset, end_offset, accepted))
+          FROM offset_gap x
+          WHERE {_OWN})
+      END AS gaps
+    FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]))
+      WITH ORDINALITY w (topic_id, partition, position)
+    LEFT JOIN remote_log_partition r USING (topic_id, partition)
+    LEFT JOIN coordinated_log l USING (topic_id, partition)
+    LEFT JOIN kafka_partition k USING (topic_id, partition)
+    LEFT JOIN topic_partition p USING (topic_id, partition)
+    LEFT JOIN kafka_topic t USING (topic_id)
+    ORDER BY position
+    """),
+)
+
+
+class _ReportRow(NamedTuple):
+    report: bytes
+    topic_ids: Sequence[uuid.UUID]
+    age_ms: int
+
+
 # A replaced leader may not know that it is, so its report counts as no newer than that of any possible successor.
 # A broker that has been silent for 20 s is taken for dead, because it would otherwise hold back every reset.
-_RECENT_REPORTS: Final = text("""
-SELECT report, owned.topic_ids,
-  ceil(1000 * extract(epoch FROM now() - least(
-    measured_at,
-    (SELECT min(peer.measured_at)
-     FROM kafka_broker peer
-     WHERE peer.cluster_id = b.cluster_id
-       AND peer.reported_at > now() - interval '20 s'
-       AND peer.topic_ids && owned.topic_ids))))::bigint AS age_ms
-FROM kafka_broker b,
-  (SELECT cluster_id, array_agg(topic_id) AS topic_ids
-   FROM kafka_topic
-   WHERE topic_id = ANY(CAST(:topic_ids AS uuid[]))
-   GROUP BY 1) owned
-WHERE b.cluster_id = owned.cluster_id
-  AND reported_at > now() - CAST(:within_ms AS bigint) * interval '1 ms'
-  AND measured_at <= now()
-  AND b.topic_ids && owned.topic_ids
-""")
+_RECENT_REPORTS: Final = Query(
+    _ReportRow,
+    text("""
+    SELECT report, owned.topic_ids,
+      ceil(1000 * extract(epoch FROM now() - least(
+        measured_at,
+        (SELECT min(peer.measured_at)
+         FROM kafka_broker peer
+         WHERE peer.cluster_id = b.cluster_id
+           AND peer.reported_at > now() - interval '20 s'
+           AND peer.topic_ids && owned.topic_ids))))::bigint AS age_ms
+    FROM kafka_broker b,
+      (SELECT cluster_id, array_agg(topic_id) AS topic_ids
+       FROM kafka_topic
+       WHERE topic_id = ANY(CAST(:topic_ids AS uuid[]))
+       GROUP BY 1) owned
+    WHERE b.cluster_id = owned.cluster_id
+      AND reported_at > now() - CAST(:within_ms AS bigint) * interval '1 ms'
+      AND measured_at <= now()
+      AND b.topic_ids && owned.topic_ids
+    """),
+)
 
 
 class SqlReadReplicaSource:
@@ -188,17 +248,15 @@ class SqlReadReplicaSource:
                 raise InvalidConfigurationError(
                     f"this is the metadata service of a read replica; name that of its source, cluster {original}"
                 )
-            chosen = _chosen(cluster_id, (await connection.execute(_CLUSTERS)).all())
+            chosen = _chosen(cluster_id, await _CLUSTERS.rows(connection))
             if not chosen.is_kafka and await connection.scalar(STATE_IN_USE):
                 raise InvalidConfigurationError(
                     "a read replica needs its source's segment metadata in PostgreSQL, but the source uses the"
                     " metadata topic; move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
                 )
-            rows = await connection.execute(
-                KAFKA_TOPICS if chosen.is_kafka else _NODE_TOPICS, {"cluster_id": chosen.cluster_id}
-            )
-            topics = tuple(SourceTopic(from_uuid(topic_id), *rest) for topic_id, *rest in rows)
-            return SourceTopics(chosen.cluster_id, chosen.is_kafka, topics)
+            query = KAFKA_TOPICS if chosen.is_kafka else _NODE_TOPICS
+            topics = await query.rows(connection, {"cluster_id": chosen.cluster_id})
+            return SourceTopics(chosen.cluster_id, chosen.is_kafka, tuple(topics))
 
         return await self._database.read(work)
 
@@ -222,7 +280,7 @@ class SqlReadReplicaSource:
         values = {"topic_ids": list(map(to_uuid, topic_ids)), "within_ms": within_ms}
         return [
             RecentReport(row.report, row.age_ms, list(map(from_uuid, row.topic_ids)))
-            for row in await self._database.rows(_RECENT_REPORTS, values)
+            for row in await self._database.fetch(_RECENT_REPORTS, values)
         ]
 
 
@@ -234,10 +292,10 @@ async def load_ranges(
         "topic_ids": [to_uuid(topic_id) for topic_id, _ in partitions],
         "partitions": [number for _, number in partitions],
     }
-    return list(map(_range, await connection.execute(_RANGES, values)))
+    return list(map(_range, await _RANGES.rows(connection, values)))
 
 
-def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
+def _chosen(cluster_id: str, clusters: Sequence[_ClusterRow]) -> _ClusterRow:
     used = [cluster for cluster in clusters if cluster.is_used]
     matches = (
         [cluster for cluster in clusters if cluster.cluster_id == cluster_id]
@@ -260,7 +318,7 @@ def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
     raise InvalidConfigurationError(f"{problem}; name one of {known}")
 
 
-def _range(row: Row[Any]) -> SourceRange:
+def _range(row: _RangeRow) -> SourceRange:
     leader_epochs = dict(row.latest_epochs or row.resumed_at or ())
     served = served_range(
         list(map(TieredEpoch._make, row.tiered or ())),

@@ -27,6 +27,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.cluster.topics import insert_topics
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.read_replica.guards import source_of
 from aquifer_metadata.adapters.postgres.read_replica.protection import record_protection
 from aquifer_metadata.adapters.postgres.tables import broker, read_replica, topic, topic_partition
@@ -41,9 +42,14 @@ _BIND: Final = text("""
 INSERT INTO read_replica VALUES (1, :source, now(), '')
 ON CONFLICT (id) DO UPDATE SET source_cluster_id = :source, reported_at = now(), report = ''
 """)
-_STATE: Final = text("""
-SELECT source_cluster_id, report, greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint FROM read_replica
-""")
+_STATE: Final = Query(
+    ReadReplicaState,
+    text("""
+    SELECT source_cluster_id, report,
+      greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint AS age_ms
+    FROM read_replica
+    """),
+)
 _RAISE_EPOCHS: Final = text("""
 UPDATE topic_partition p
 SET leader_epoch = f.leader_epoch, partition_epoch = partition_epoch + 1
@@ -117,8 +123,8 @@ class SqlReadReplicaStore:
         await self._database.execute(statement)
 
     async def state(self) -> ReadReplicaState:
-        rows = await self._database.rows(_STATE)
-        return ReadReplicaState(*rows[0]) if rows else ReadReplicaState()
+        rows = await self._database.fetch(_STATE)
+        return rows[0] if rows else ReadReplicaState()
 
     async def _remember_homes(
         self, connection: AsyncConnection, topic_ids: Sequence[KafkaUuid]

@@ -4,7 +4,7 @@ import uuid
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
@@ -16,10 +16,16 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import bounds as log_bounds
 from aquifer_metadata.adapters.postgres.cluster import change_log
-from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_hosted_topics, to_uuid
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    GapRow,
+    from_uuid,
+    load_hosted_topics,
+    to_uuid,
+)
 from aquifer_metadata.adapters.postgres.engine.change_marks import Subject, changes_since
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.adapters.postgres.tables import offset_gap
@@ -35,6 +41,21 @@ from aquifer_metadata.domain.audit import (
 _PAGE: Final = 500
 _AFTER: Final = "(topic_id, partition) > (:topic_id, :partition)"
 _OWN: Final = "(x.topic_id, x.partition) = (k.topic_id, k.partition)"
+
+
+class _StoredRow(NamedTuple):
+    """The fields of `StoredOffsets`, with the partition in three columns."""
+
+    topic_id: uuid.UUID
+    topic: str
+    partition: int
+    log_start_offset: int | None
+    segment_runs: Sequence[int]
+    released_offset: int | None
+    journal_end_offset: int | None
+    journal_runs: Sequence[int]
+
+
 # The referenced ranges are those by which readers find segments.
 _STORED: Final = f"""
 SELECT topic_id, k.topic, partition,
@@ -46,7 +67,7 @@ SELECT topic_id, k.topic, partition,
       FROM remote_log_segment_epoch x
       WHERE {_OWN} AND referenced AND start_offset <= end_offset
       GROUP BY leader_epoch) runs) AS segment_runs,
-  l.released_offset, l.end_offset,
+  l.released_offset, l.end_offset AS journal_end_offset,
   ARRAY(
     SELECT unnest(ARRAY[lower(run), upper(run)])
     FROM (
@@ -69,8 +90,8 @@ LEFT JOIN remote_log_partition p USING (topic_id, partition)
 LEFT JOIN coordinated_log l USING (topic_id, partition)
 ORDER BY topic_id, partition
 """
-_ALL_STORED: Final = text(_STORED.format(named="true"))
-_SOME_STORED: Final = text(_STORED.format(named=log_bounds.IS_NAMED))
+_ALL_STORED: Final = Query(_StoredRow, text(_STORED.format(named="true")))
+_SOME_STORED: Final = Query(_StoredRow, text(_STORED.format(named=log_bounds.IS_NAMED)))
 # Deletes the accepted gaps that retention has passed, and the gaps of topics that are deleted for good.
 _FORGET: Final = text(f"""
 DELETE FROM offset_gap g WHERE NOT EXISTS (
@@ -91,39 +112,56 @@ WHERE topic_id = :topic_id AND partition = ANY(CAST(:partitions AS int[]))
 _IS_RESTORED_FOR_KAFKA: Final = text(
     "SELECT EXISTS (SELECT FROM kafka_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)"
 )
-_EARLY_DELETIONS: Final = text(f"""
-WITH clock AS (SELECT (extract(epoch FROM now()) * 1000)::bigint AS now_ms)
-SELECT topic_id, partition, min(s.start_offset), max(s.end_offset) + 1
-FROM remote_log_segment_event e
-JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:retention_ms AS bigint[])) t(topic_id, retention_ms)
-    USING (topic_id),
-  clock,
-  jsonb_to_record(e.gone_segment)
-    s(start_offset bigint, end_offset bigint, max_timestamp_ms numeric)
-WHERE e.sequence > (SELECT max(sequence) - 100000 FROM remote_log_segment_event)
-  AND e.gone_segment IS NOT NULL
-  AND e.timestamp_ms > now_ms - 86400000
-  AND (
-    retention_ms < 0
-    OR e.timestamp_ms - max_timestamp_ms < retention_ms / 2
-      AND now_ms - max_timestamp_ms < retention_ms)
-  AND EXISTS (
-    SELECT FROM remote_log_segment_event f
-    WHERE f.segment_id = e.segment_id
-      AND f.to_state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
-GROUP BY 1, 2
-ORDER BY 1, 2 LIMIT 1000
-""")
+_EARLY_DELETIONS: Final = Query(
+    EarlyDeletion,
+    text(f"""
+    WITH clock AS (SELECT (extract(epoch FROM now()) * 1000)::bigint AS now_ms)
+    SELECT topic_id, partition, min(s.start_offset) AS start_offset, max(s.end_offset) + 1 AS end_offset
+    FROM remote_log_segment_event e
+    JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:retention_ms AS bigint[])) t(topic_id, retention_ms)
+        USING (topic_id),
+      clock,
+      jsonb_to_record(e.gone_segment)
+        s(start_offset bigint, end_offset bigint, max_timestamp_ms numeric)
+    WHERE e.sequence > (SELECT max(sequence) - 100000 FROM remote_log_segment_event)
+      AND e.gone_segment IS NOT NULL
+      AND e.timestamp_ms > now_ms - 86400000
+      AND (
+        retention_ms < 0
+        OR e.timestamp_ms - max_timestamp_ms < retention_ms / 2
+          AND now_ms - max_timestamp_ms < retention_ms)
+      AND EXISTS (
+        SELECT FROM remote_log_segment_event f
+        WHERE f.segment_id = e.segment_id
+          AND f.to_state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
+    GROUP BY 1, 2
+    ORDER BY 1, 2 LIMIT 1000
+    """),
+)
+
+
+class _FutureRow(NamedTuple):
+    topic_id: KafkaUuid
+    partition: int
+    start_offset: int
+    end_offset: int
+    timestamp_ms: int
+
+
 # The first condition is that of the index.
-_FUTURE_SEGMENTS: Final = text(f"""
-SELECT topic_id, partition, min(start_offset), max(end_offset) + 1, max(max_timestamp_ms)
-FROM remote_log_segment
-WHERE max_timestamp_ms > created_at_ms + 3600000
-  AND max_timestamp_ms > (extract(epoch FROM now()) * 1000)::bigint + 3600000
-  AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
-GROUP BY 1, 2
-ORDER BY 2, 1 LIMIT 20000
-""")
+_FUTURE_SEGMENTS: Final = Query(
+    _FutureRow,
+    text(f"""
+    SELECT topic_id, partition, min(start_offset) AS start_offset, max(end_offset) + 1 AS end_offset,
+      max(max_timestamp_ms) AS timestamp_ms
+    FROM remote_log_segment
+    WHERE max_timestamp_ms > created_at_ms + 3600000
+      AND max_timestamp_ms > (extract(epoch FROM now()) * 1000)::bigint + 3600000
+      AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
+    GROUP BY 1, 2
+    ORDER BY 2, 1 LIMIT 20000
+    """),
+)
 
 
 class SqlAuditStore:
@@ -150,10 +188,18 @@ class SqlAuditStore:
     ) -> AsyncIterator[Sequence[StoredOffsets]]:
         values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
         values["topic_ids"] = list(map(to_uuid, topic_ids))
-        while rows := await self._database.rows(_SOME_STORED if topic_ids else _ALL_STORED, values):
+        query = _SOME_STORED if topic_ids else _ALL_STORED
+        while rows := await self._database.fetch(query, values):
             yield [
-                StoredOffsets._make(
-                    (TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition), *row[3:])
+                StoredOffsets(
+                    topic_id_partition=TopicIdPartition(
+                        from_uuid(row.topic_id), row.topic, row.partition
+                    ),
+                    log_start_offset=row.log_start_offset,
+                    segment_runs=row.segment_runs,
+                    released_offset=row.released_offset,
+                    journal_end_offset=row.journal_end_offset,
+                    journal_runs=row.journal_runs,
                 )
                 for row in rows
             ]
@@ -187,12 +233,15 @@ class SqlAuditStore:
             "topic_ids": list(map(to_uuid, retention_ms)),
             "retention_ms": list(retention_ms.values()),
         }
-        rows = await self._database.rows(_EARLY_DELETIONS, values)
-        return [EarlyDeletion(from_uuid(topic_id), *rest) for topic_id, *rest in rows]
+        return await self._database.fetch(_EARLY_DELETIONS, values)
 
     async def future_segments(self) -> Sequence[FutureSegments]:
-        rows = await self._database.rows(_FUTURE_SEGMENTS)
-        return [FutureSegments(str(from_uuid(topic_id)), *rest) for topic_id, *rest in rows]
+        return [
+            FutureSegments(
+                str(row.topic_id), row.partition, row.start_offset, row.end_offset, row.timestamp_ms
+            )
+            for row in await self._database.fetch(_FUTURE_SEGMENTS)
+        ]
 
     async def known_bounds(
         self, topic: str, topic_ids: Sequence[KafkaUuid] = ()
@@ -265,7 +314,7 @@ async def record_gaps(
     taken = delete(offset_gap).where(
         offset_gap.c.topic_id == topic_id, offset_gap.c.partition.in_(numbers)
     )
-    known = [Gap(*row[1:]) for row in await connection.execute(taken.returning(offset_gap))]
+    known = [row.gap for row in await Query(GapRow, taken.returning(offset_gap)).rows(connection)]
     ranges = defaultdict(list)
     for gap in (*known, *gaps):
         ranges[gap.partition, gap.accepted].append(gap.offsets)

@@ -8,6 +8,7 @@ from sqlalchemy import text
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, Subscription
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.domain.recovery.awaited import Changes, Ticket
 
 DEMAND: Final = "manifest"
@@ -28,13 +29,17 @@ _TURN_S: Final = 2.0
 _UNSIGNALLED_POLL_S: Final = 0.1
 # Nothing else ends the waiting once an operator has removed the storage services for good.
 _USES_BUCKET: Final = "(SELECT coalesce(bool_or(broker_log_address <> ''), true) FROM broker)"
-_WANT: Final = text(f"""
-UPDATE awaited_manifest
-SET wanted_sequence = greatest(wanted_sequence, {NEXT_EXPORT}),
-  overdue_since = coalesce(overdue_since, now())
-WHERE ({HAD_BROKERS}) AND {_USES_BUCKET}
-RETURNING {NEXT_EXPORT}, stored_sequence, CAST(extract(epoch FROM now() - overdue_since) AS float8)
-""")
+_WANT: Final = Query(
+    Ticket,
+    text(f"""
+    UPDATE awaited_manifest
+    SET wanted_sequence = greatest(wanted_sequence, {NEXT_EXPORT}),
+      overdue_since = coalesce(overdue_since, now())
+    WHERE ({HAD_BROKERS}) AND {_USES_BUCKET}
+    RETURNING {NEXT_EXPORT} AS sequence, stored_sequence,
+      CAST(extract(epoch FROM now() - overdue_since) AS float8) AS overdue_s
+    """),
+)
 _STORED: Final = text("SELECT stored_sequence FROM awaited_manifest")
 _OVERDUE: Final = text(
     f"SELECT CAST(extract(epoch FROM now() - overdue_since) AS float8) FROM awaited_manifest WHERE {_USES_BUCKET}"
@@ -85,11 +90,10 @@ class SqlManifestDemand:
             yield _Changes(self._signal, subscription)
 
     async def want(self) -> Ticket | None:
-        rows = await self._database.write_once(lambda connection: connection.execute(_WANT))
-        if (row := rows.one_or_none()) is None:
-            return None
-        self._signal.changed(DEMAND)
-        return Ticket(*row)
+        ticket = await self._database.write_once(_WANT.one_or_none)
+        if ticket is not None:
+            self._signal.changed(DEMAND)
+        return ticket
 
     async def stored_sequence(self) -> int | None:
         sequence: int | None = await self._database.scalar(_STORED)

@@ -4,19 +4,21 @@ the journal is restored.
 
 from collections.abc import Sequence
 from dataclasses import asdict
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.linked import is_being_copied
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import Row, select, text, update
+from sqlalchemy import select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.bounds import forget_other_bounds
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
 from aquifer_metadata.adapters.postgres.recovery.erasures import erased_topic_ids
 from aquifer_metadata.adapters.postgres.recovery.given_up import give_up
@@ -37,34 +39,67 @@ from aquifer_metadata.domain.recovery.reconciliation import (
 
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 
-_REMOTE_PARTITIONS: Final = text("""
-SELECT p.topic_id, p.topic, p.partition, p.highest_leader_epoch >= 0 AS has_leader,
-  last.event_timestamp_ms AS copied_ms,
-  greatest(p.earliest_log_offset, span.start_offset) AS start_offset,
-  span.end_offset,
-  greatest(
-    p.highest_leader_epoch,
-    (SELECT max(leader_epoch)
-     FROM remote_log_epoch e
-     WHERE e.topic_id = p.topic_id AND e.partition = p.partition)) AS leader_epoch
-FROM remote_log_partition p,
-  LATERAL (
-    SELECT event_timestamp_ms
-    FROM remote_log_segment s
-    WHERE s.topic_id = p.topic_id AND s.partition = p.partition
-    ORDER BY start_offset DESC LIMIT 1) last,
-  LATERAL (
-    SELECT min(start_offset) AS start_offset, max(end_offset) + 1 AS end_offset
-    FROM remote_log_segment s
-    WHERE s.topic_id = p.topic_id AND s.partition = p.partition) span
-WHERE p.delete_state IS NULL
-""")
-_JOURNAL_LOGS: Final = text("""
-SELECT topic_id, p.topic, partition, leader_epoch, released_offset, (
-  SELECT coalesce(max(first_wal_epoch), 0) FROM coordinated_chunk c
-  WHERE c.topic_id = l.topic_id AND c.partition = l.partition) AS written_ms
-FROM coordinated_log l JOIN remote_log_partition p USING (topic_id, partition) WHERE p.delete_state IS NULL
-""")
+
+class _RemotePartitionRow(NamedTuple):
+    """The fields of a `RemotePartition`."""
+
+    topic_id: KafkaUuid
+    topic: str
+    partition: int
+    has_leader: bool
+    copied_ms: int
+    start_offset: int
+    end_offset: int
+    leader_epoch: int
+
+
+_REMOTE_PARTITIONS: Final = Query(
+    _RemotePartitionRow,
+    text("""
+    SELECT p.topic_id, p.topic, p.partition, p.highest_leader_epoch >= 0 AS has_leader,
+      last.event_timestamp_ms AS copied_ms,
+      greatest(p.earliest_log_offset, span.start_offset) AS start_offset,
+      span.end_offset,
+      greatest(
+        p.highest_leader_epoch,
+        (SELECT max(leader_epoch)
+         FROM remote_log_epoch e
+         WHERE e.topic_id = p.topic_id AND e.partition = p.partition)) AS leader_epoch
+    FROM remote_log_partition p,
+      LATERAL (
+        SELECT event_timestamp_ms
+        FROM remote_log_segment s
+        WHERE s.topic_id = p.topic_id AND s.partition = p.partition
+        ORDER BY start_offset DESC LIMIT 1) last,
+      LATERAL (
+        SELECT min(start_offset) AS start_offset, max(end_offset) + 1 AS end_offset
+        FROM remote_log_segment s
+        WHERE s.topic_id = p.topic_id AND s.partition = p.partition) span
+    WHERE p.delete_state IS NULL
+    """),
+)
+
+
+class _JournalLogRow(NamedTuple):
+    """The fields of a `JournalLog`."""
+
+    topic_id: KafkaUuid
+    topic: str
+    partition: int
+    leader_epoch: int
+    released_offset: int
+    written_ms: int
+
+
+_JOURNAL_LOGS: Final = Query(
+    _JournalLogRow,
+    text("""
+    SELECT topic_id, p.topic, partition, leader_epoch, released_offset, (
+      SELECT coalesce(max(first_wal_epoch), 0) FROM coordinated_chunk c
+      WHERE c.topic_id = l.topic_id AND c.partition = l.partition) AS written_ms
+    FROM coordinated_log l JOIN remote_log_partition p USING (topic_id, partition) WHERE p.delete_state IS NULL
+    """),
+)
 _DELETE_OFFSETS: Final = text("DELETE FROM group_offset WHERE topic = ANY(:names)")
 # Without this, a group would skip the new records that take the offsets of lost ones.
 _REWIND_OFFSETS: Final = text("""
@@ -128,10 +163,8 @@ async def complete(changes: ClusterTransaction, state: RecoveryState, fates: Fat
         )
         for row in await connection.execute(select(recovery_report))
     ]
-    remote = [
-        RemotePartition(**_fields(row)) for row in await connection.execute(_REMOTE_PARTITIONS)
-    ]
-    journal = [JournalLog(**_fields(row)) for row in await connection.execute(_JOURNAL_LOGS)]
+    remote = [RemotePartition(**row._asdict()) for row in await _REMOTE_PARTITIONS.rows(connection)]
+    journal = [JournalLog(**row._asdict()) for row in await _JOURNAL_LOGS.rows(connection)]
     restored = await load_topics(connection)
     excluded = set(map(from_uuid, (*state.excluded_topic_ids, *await erased_topic_ids(connection))))
     unproven = set(map(from_uuid, state.unproven_topic_ids))
@@ -249,7 +282,3 @@ def _untiered_starts(
         for number, holders in candidate.local.items()
         if (start_offset := max((log.start_offset for log in holders.values()), default=0))
     }
-
-
-def _fields(row: Row[*tuple[Any, ...]]) -> dict[str, Any]:
-    return row._asdict() | {"topic_id": from_uuid(row.topic_id)}

@@ -5,32 +5,49 @@ The cluster manifest has only a summary, and none is written beside Apache Kafka
 
 import uuid
 from collections.abc import AsyncIterator, Collection, Sequence
-from typing import Annotated, Any, Final
+from typing import Annotated, Final, NamedTuple
 
 from aquifer_core.errors import CorruptDataError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError
-from sqlalchemy import Row, text
+from sqlalchemy import text
 
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.fates import Fates, Key, kept_start_of
+from aquifer_metadata.adapters.postgres.engine.query import Query
+from aquifer_metadata.adapters.postgres.remote_log.fates import FateRow, Fates, Key, kept_start_of
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain.kept_start import KeptStart
 from aquifer_metadata.domain.recovery.ports import TrashedEnd
 
-_EXPORT: Final = text(f"""
-WITH page AS (
-  SELECT topic_id, partition, coalesce(k.topic, p.topic, '') AS topic, start_offset, steps
-  FROM kept_start k
-  LEFT JOIN remote_log_partition p USING (topic_id, partition)
-  WHERE (topic_id, partition) > (:topic_id, :partition)
-  ORDER BY 1, 2 LIMIT 500)
-SELECT cluster_id, {DELETION_SUSPENDED} AS is_rebuilding, last.*,
-  (SELECT CAST(jsonb_agg(page ORDER BY topic_id, partition) AS text) FROM page) AS page
-FROM cluster
-LEFT JOIN (SELECT topic_id, partition FROM page ORDER BY 1 DESC, 2 DESC LIMIT 1) last ON true
-""")
+
+class _ExportRow(NamedTuple):
+    """A page of `kept_start` as JSON and the key of its last row, which are None after the last
+    page.
+    """
+
+    cluster_id: str
+    is_rebuilding: bool
+    topic_id: uuid.UUID | None
+    partition: int | None
+    page: str | None
+
+
+_EXPORT: Final = Query(
+    _ExportRow,
+    text(f"""
+    WITH page AS (
+      SELECT topic_id, partition, coalesce(k.topic, p.topic, '') AS topic, start_offset, steps
+      FROM kept_start k
+      LEFT JOIN remote_log_partition p USING (topic_id, partition)
+      WHERE (topic_id, partition) > (:topic_id, :partition)
+      ORDER BY 1, 2 LIMIT 500)
+    SELECT cluster_id, {DELETION_SUSPENDED} AS is_rebuilding, last.*,
+      (SELECT CAST(jsonb_agg(page ORDER BY topic_id, partition) AS text) FROM page) AS page
+    FROM cluster
+    LEFT JOIN (SELECT topic_id, partition FROM page ORDER BY 1 DESC, 2 DESC LIMIT 1) last ON true
+    """),
+)
 _NAME: Final = text("""
 INSERT INTO kept_start
 VALUES (:topic_id, :partition, 0, '[]', :topic)
@@ -65,7 +82,7 @@ class SqlKeptStartCopies:
 
     async def export(self) -> AsyncIterator[tuple[str, bytes]]:
         after = {"topic_id": uuid.UUID(int=0), "partition": -1}
-        while rows := await self._database.rows(_EXPORT, after):
+        while rows := await self._database.fetch(_EXPORT, after):
             if (row := rows[0]).is_rebuilding:
                 raise UnavailableError("the database awaits its rebuild; see `aquifer status`")
             if row.page is None:
@@ -82,7 +99,7 @@ class SqlKeptStartCopies:
         if named := [dict(e) for key, e in sorted(copies.items()) if key[0] in wanted and e.topic]:
             await self._database.write(lambda connection: connection.execute(_NAME, named))
 
-        def completed(key: Key, row: Row[Any]) -> KeptStart:
+        def completed(key: Key, row: FateRow) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps).at(self._fates.earlier_ms(row))
             if row.configs is not None and not is_own:
                 return kept

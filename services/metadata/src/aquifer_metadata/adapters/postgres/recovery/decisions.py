@@ -8,7 +8,8 @@ complete transaction under an id of its own, which expires like any other.
 
 import asyncio
 from collections.abc import Container, Iterable, Sequence
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.transactions import (
     COMPLETED,
@@ -18,17 +19,19 @@ from aquifer_core.cluster_metadata.transactions import (
     TransactionPhase,
 )
 from pydantic import BaseModel
-from sqlalchemy import Row, Text, any_, delete, exists, func, literal, select, text, update
+from sqlalchemy import Executable, Text, any_, delete, exists, func, literal, select, text, update
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.coordination.transaction_log import (
     IS_PREPARED,
     TAKEOVER,
+    TransactionRow,
     transaction_from_row,
     transaction_values,
 )
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.tables import transaction_log
 
 _COLUMNS: Final = transaction_log.c
@@ -78,7 +81,7 @@ async def prepared_transactions(connection: AsyncConnection) -> Prepared:
     query = select(transaction_log).where(IS_PREPARED, _COLUMNS.decided_epoch > 0)
     others = select(_NAME).where(IS_PREPARED, _COLUMNS.decided_epoch == 0)
     return Prepared(
-        list(map(_stored, await connection.execute(query.order_by(_COLUMNS.transactional_id)))),
+        await _decisions(query.order_by(_COLUMNS.transactional_id), connection),
         list(await connection.scalars(others)),
     )
 
@@ -92,7 +95,7 @@ async def has_unmarked_offsets(connection: AsyncConnection) -> bool:
 async def recovered_decisions(connection: AsyncConnection) -> list[StoredDecision]:
     """Returns the decisions that an earlier rebuild has restored."""
     query = select(transaction_log).where(_IS_RECOVERED).order_by(_COLUMNS.transactional_id)
-    return list(map(_stored, await connection.execute(query)))
+    return await _decisions(query, connection)
 
 
 async def await_markers(database: Database, keys: Sequence[str]) -> list[StoredDecision]:
@@ -107,7 +110,7 @@ async def await_markers(database: Database, keys: Sequence[str]) -> list[StoredD
         if not keys or not await database.read(is_any_left):
             return []
         await asyncio.sleep(_POLL_S)
-    return list(map(_stored, await database.write(lambda connection: connection.execute(fence))))
+    return await database.write(partial(_decisions, fence))
 
 
 async def marker_rounds(database: Database) -> dict[int, int]:
@@ -152,7 +155,12 @@ async def replace_transactions(
         await connection.execute(insert(transaction_log), list(rows.values()))
 
 
-def _stored(row: Row[Any]) -> StoredDecision:
+async def _decisions(statement: Executable, connection: AsyncConnection) -> list[StoredDecision]:
+    """Runs a statement that returns rows of `transaction_log`, and converts them."""
+    return list(map(_stored, await Query(TransactionRow, statement).rows(connection)))
+
+
+def _stored(row: TransactionRow) -> StoredDecision:
     state = transaction_from_row(row)
     return StoredDecision(
         producer_id=state.marker_producer.producer_id,

@@ -6,7 +6,7 @@ parent.
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.database_position import DatabasePosition, cluster_digest
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
@@ -21,6 +21,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.durability import REWRITE_A_ROW
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
 from aquifer_metadata.adapters.postgres.tables import broker, kafka_broker, kafka_partition, topic
@@ -82,14 +83,38 @@ _RECORD_LOST: Final = _RECORD_RESERVED.format(
 _RECORD_REBUILD: Final = text(
     _RECORD_RESERVED.format(writer=REBUILD_WRITER, number=_NEXT, condition="true")
 )
+
+
+class _PositionRow(NamedTuple):
+    """A writer's last position, and whether it is as new as the cluster's version."""
+
+    writer: str
+    number: int
+    covers_cluster: bool
+
+
+class _HistoryRow(NamedTuple):
+    """One position if there is any, after the columns that every row repeats."""
+
+    cluster_id: str
+    is_outdated: bool
+    is_refused: bool
+    server_run: str
+    has_standby: bool
+    position: _PositionRow | None
+
+
 # The newest position comes first. A crash resets the statistics, but does not restart the postmaster.
-_HISTORY: Final = DriverStatement(
-    f"""
+_HISTORY: Final = Query(
+    _HistoryRow,
+    DriverStatement(
+        f"""
     SELECT c.cluster_id,
-      EXISTS (SELECT FROM cluster_recovery WHERE outdated),
-      concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()),
-      current_setting('synchronous_standby_names') <> '',
-      p.writer, p.number, p.cluster_version >= c.version, c.admission = 'refused'
+      EXISTS (SELECT FROM cluster_recovery WHERE outdated) AS is_outdated,
+      c.admission = 'refused' AS is_refused,
+      concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()) AS server_run,
+      current_setting('synchronous_standby_names') <> '' AS has_standby,
+      p.writer, p.number, p.cluster_version >= c.version AS covers_cluster
     FROM cluster c
     LEFT JOIN (
         SELECT * FROM database_position WHERE number = {_NEWEST}
@@ -99,7 +124,8 @@ _HISTORY: Final = DriverStatement(
       ON p.number IS NOT NULL
     ORDER BY p.number DESC, p.writer DESC, p.cluster_version DESC
     """,
-    replan_runs=REPLAN_RUNS // 8,
+        replan_runs=REPLAN_RUNS // 8,
+    ),
 )
 # Positions are times in microseconds, and WAL epochs times in milliseconds.
 _UNCONFIRMED_EPOCH: Final = text(f"""
@@ -141,22 +167,22 @@ class SqlPositionStore:
             rows = await _HISTORY.rows(connection, {"writers": [*writers, REBUILD_WRITER]})
             if not rows:
                 raise change_log.not_initialized()
-            cluster_id, outdated, server_run, has_standby, writer, number, covers, is_refused = (
-                rows[0]
-            )
-            cluster = cluster_digest(cluster_id)
-            numbers = {name: last for *_, name, last, _, _ in rows if name is not None}
+            common = rows[0]
+            cluster, newest = cluster_digest(common.cluster_id), common.position
+            numbers = {row.position.writer: row.position.number for row in rows if row.position}
             history = History(
                 cluster=cluster,
-                outdated=outdated or is_refused,
-                is_refused=is_refused,
-                newest=writer and DatabasePosition(number=number, writer=writer, cluster=cluster),
+                outdated=common.is_outdated or common.is_refused,
+                is_refused=common.is_refused,
+                newest=DatabasePosition(number=newest.number, writer=newest.writer, cluster=cluster)
+                if newest
+                else None,
                 numbers=numbers,
                 rebuilt_through=numbers.get(REBUILD_WRITER, 0),
-                covers_cluster=bool(covers),
+                covers_cluster=newest is not None and newest.covers_cluster,
                 connections=connections,
             )
-            return history, server_run, has_standby
+            return history, common.server_run, common.has_standby
 
         history, server_run, has_standby = await self._database.read(work)
         if has_standby and server_run != self._server_run:

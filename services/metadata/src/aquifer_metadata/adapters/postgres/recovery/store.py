@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL
@@ -25,6 +25,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.recovery import manifest
 from aquifer_metadata.adapters.postgres.recovery.awaited import DEMAND, HAD_BROKERS
 from aquifer_metadata.adapters.postgres.recovery.completion import adopted_strays, complete
@@ -45,15 +46,44 @@ from aquifer_metadata.adapters.postgres.tables import read_wal_files
 from aquifer_metadata.domain.recovery import ports
 from aquifer_metadata.domain.rollback import OUTDATED
 
+
+class _StatusRow(NamedTuple):
+    """The columns of `cluster_recovery` are None until that table has its row."""
+
+    cluster_id: str
+    version: int
+    idle_versions: int
+    manifest_sequence: int | None
+    outdated: bool | None
+    awaited_brokers: Sequence[int] | None
+    live_brokers: Sequence[int]
+
+
 # Every manager asks for this once a second.
-_STATUS: Final = DriverStatement("""
-SELECT cluster_id, version, idle_versions, manifest_sequence, outdated, awaited_brokers,
-  ARRAY(SELECT broker_id FROM broker WHERE alive AND lease_expires_at > now() ORDER BY broker_id)
-FROM cluster LEFT JOIN cluster_recovery ON true
-""")
-_LAST_EXPORT: Final = text(
-    "SELECT cluster_id, manifest_sequence, outdated, manifest_digest FROM cluster, "
-    f"cluster_recovery WHERE NOT EXISTS ({DUE})"
+_STATUS: Final = Query(
+    _StatusRow,
+    DriverStatement("""
+    SELECT cluster_id, version, idle_versions, manifest_sequence, outdated, awaited_brokers,
+      ARRAY(SELECT broker_id FROM broker WHERE alive AND lease_expires_at > now() ORDER BY broker_id)
+        AS live_brokers
+    FROM cluster LEFT JOIN cluster_recovery ON true
+    """),
+)
+
+
+class _ExportRow(NamedTuple):
+    cluster_id: str
+    manifest_sequence: int
+    outdated: bool
+    manifest_digest: str | None
+
+
+_LAST_EXPORT: Final = Query(
+    _ExportRow,
+    text(
+        "SELECT cluster_id, manifest_sequence, outdated, manifest_digest FROM cluster, "
+        f"cluster_recovery WHERE NOT EXISTS ({DUE})"
+    ),
 )
 
 
@@ -81,16 +111,15 @@ class SqlRecoveryStore:
         self._exporting = asyncio.Lock()
 
     async def status(self) -> ports.RecoveryStatus:
-        [row] = await self._database.read(lambda connection: _STATUS.rows(connection, {}))
-        cluster_id, version, idle_versions, manifest_sequence, outdated, awaited, live = row
+        [row] = await self._database.fetch(_STATUS)
         return ports.RecoveryStatus(
-            cluster_id=cluster_id,
-            version=version,
-            revision=version - idle_versions,
-            manifest_sequence=manifest_sequence or 0,
-            outdated=bool(outdated),
-            awaited_brokers=awaited or (),
-            live_brokers=live,
+            cluster_id=row.cluster_id,
+            version=row.version,
+            revision=row.version - row.idle_versions,
+            manifest_sequence=row.manifest_sequence or 0,
+            outdated=bool(row.outdated),
+            awaited_brokers=row.awaited_brokers or (),
+            live_brokers=row.live_brokers,
         )
 
     async def export(
@@ -121,8 +150,10 @@ class SqlRecoveryStore:
 
         async def work(connection: AsyncConnection) -> ports.Export | None:
             values = {"has_grace": self._has_grace}
-            last = (await connection.execute(_LAST_EXPORT, values)).one_or_none()
-            if last is None or last[:3] != (cluster_id, stored_sequence, False):
+            last = await _LAST_EXPORT.one_or_none(connection, values)
+            if last is None or last.outdated:
+                return None
+            if (last.cluster_id, last.manifest_sequence) != (cluster_id, stored_sequence):
                 return None
             await self._cache.refresh(connection)
             encoded = self._cache.encoded()

@@ -224,11 +224,15 @@ async def record_step(
         # relies on the segments.
         reported = await connection.scalar(_REPORTED_EPOCH, partition_key(tip).values)
         lifecycle.check_leader_epoch(tip, step.kafka_leader_epoch, reported)
-    if partition["delete_state"] == RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
+    if partition.delete_state == RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
         return False
     wanted = [uuid.UUID(bytes=segment_id.raw) for segment_id in dict.fromkeys(ids)]
-    rows = (await connection.execute(statements.FIND_ALL, {"segment_ids": wanted})).mappings()
-    found = {row["segment_id"]: segment_from_row(tip, row) for row in rows if tip_of(row, tip)}
+    rows = await statements.FIND_ALL.rows(connection, {"segment_ids": wanted})
+    found = {
+        row.segment.segment_id: segment_from_row(tip, row.segment)
+        for row in rows
+        if tip_of(row, tip)
+    }
     is_start = step.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
     if is_start and len(found) < len(wanted):
         return False
@@ -237,12 +241,12 @@ async def record_step(
         for segment in due:
             update = step.update_of(segment)
             lifecycle.check_update(update, segment.state)
-            if partition["delete_state"] is None:
+            if partition.delete_state is None:
                 lifecycle.refuse_late_deletion(update, segment.state)
     except InvalidStateTransitionError, PreconditionError:
         return False
     if due:
-        await apply_deletion_step(connection, due, step, origin, partition["version"])
+        await apply_deletion_step(connection, due, step, origin, partition.version)
     return True
 
 

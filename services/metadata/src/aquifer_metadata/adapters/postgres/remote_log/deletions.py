@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import AsyncIterator, Collection
-from typing import Any
+from typing import Any, NamedTuple
 
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
@@ -12,8 +12,8 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
-from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 
 _MARKED = int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)
 _STARTED = int(RemotePartitionDeleteState.DELETE_PARTITION_STARTED)
@@ -27,20 +27,33 @@ FIRST_PAGE: dict[str, Any] = {
     "marked_until_ms": _ANY_TIME_MS,
 }
 
+
+class _DeletionRow(NamedTuple):
+    topic_id: uuid.UUID
+    partition: int
+    topic: str
+    delete_state: int
+    event_timestamp_ms: int
+    broker_id: int
+
+
 # The condition is that of the index. Deletions recorded before migration 0002 have neither time nor broker.
 # A topic that still exists needs no wait, because its segments go to the store's trash.
 # Stored by 0.4.0: a deleted topic without a row in `deleted_topic`, which only the age of its mark protects.
-UNFINISHED = text(f"""
-SELECT topic_id, partition, topic, delete_state, coalesce(delete_event_timestamp_ms, 0) AS event_timestamp_ms,
-  coalesce(delete_broker_id, {_NO_BROKER}) AS broker_id
-FROM remote_log_partition p
-WHERE (delete_state = {_MARKED} OR delete_state = {_STARTED})
-  AND (topic_id, partition) > (:after_topic_id, :after_partition)
-  AND (delete_state = {_STARTED} OR EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = p.topic_id)
-    OR coalesce(delete_event_timestamp_ms, 0) <= :marked_until_ms
-      AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id))
-ORDER BY topic_id, partition LIMIT :page_size
-""")
+UNFINISHED = Query(
+    _DeletionRow,
+    text(f"""
+    SELECT topic_id, partition, topic, delete_state, coalesce(delete_event_timestamp_ms, 0) AS event_timestamp_ms,
+      coalesce(delete_broker_id, {_NO_BROKER}) AS broker_id
+    FROM remote_log_partition p
+    WHERE (delete_state = {_MARKED} OR delete_state = {_STARTED})
+      AND (topic_id, partition) > (:after_topic_id, :after_partition)
+      AND (delete_state = {_STARTED} OR EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = p.topic_id)
+        OR coalesce(delete_event_timestamp_ms, 0) <= :marked_until_ms
+          AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id))
+    ORDER BY topic_id, partition LIMIT :page_size
+    """),
+)
 
 # Same lock order as `fence_older_leaders`. Rows inserted concurrently are covered too.
 _MARK_TOPIC = text(f"""
@@ -90,13 +103,13 @@ class RemoteLogDeletions:
         if self._undelete_grace_ms:
             after["marked_until_ms"] = self._clock.now_ms() - self._undelete_grace_ms
         while True:
-            page = await self._database.mappings(UNFINISHED, after)
+            page = await self._database.fetch(UNFINISHED, after)
             for row in page:
                 yield _deletion(row)
             if len(page) < self._page_size:
                 return
             last = page[-1]
-            after |= {"after_topic_id": last["topic_id"], "after_partition": last["partition"]}
+            after |= {"after_topic_id": last.topic_id, "after_partition": last.partition}
 
 
 async def mark_topic(
@@ -148,12 +161,12 @@ async def date_finished_deletions(
         await connection.execute(_DATE_AGAIN, {"topic_ids": list(topic_ids), "now_ms": now_ms})
 
 
-def _deletion(row: Columns) -> RemotePartitionDeleteMetadata:
+def _deletion(row: _DeletionRow) -> RemotePartitionDeleteMetadata:
     return RemotePartitionDeleteMetadata(
         topic_id_partition=TopicIdPartition(
-            KafkaUuid(row["topic_id"].bytes), row["topic"], row["partition"]
+            KafkaUuid(row.topic_id.bytes), row.topic, row.partition
         ),
-        state=RemotePartitionDeleteState(row["delete_state"]),
-        event_timestamp_ms=row["event_timestamp_ms"],
-        broker_id=row["broker_id"],
+        state=RemotePartitionDeleteState(row.delete_state),
+        event_timestamp_ms=row.event_timestamp_ms,
+        broker_id=row.broker_id,
     )

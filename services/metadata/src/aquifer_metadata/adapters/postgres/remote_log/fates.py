@@ -8,18 +8,19 @@ has only declared may never come about, so the stored kept start does not pass t
 import json
 import uuid
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from sqlalchemy import Row, TextClause, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.trash import untiered
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
@@ -34,10 +35,41 @@ _CONFIRMATION_MS: Final = 300_000
 _REPORTED: Final = "greatest(0, p.earliest_log_offset, a.log_start_offset, l.log_start_offset)"
 CONFIRMED: Final = f"greatest(k.start_offset, {_REPORTED})"
 _IS_UNRECORDED: Final = f"{CONFIRMED} > coalesce((k.steps -> -1 ->> 1)::bigint, k.start_offset, 0)"
+
+
+class FateRow(NamedTuple):
+    """What the database knows of a partition's log start and of the records below it.
+
+    Attributes:
+        topic: The topic's name. It is empty if the partition is unknown.
+        configs: The topic's configs, or None if no broker node hosts it.
+        start_offset, steps: The columns of `kept_start`, or None if the partition has no row there.
+        reported_offset: The highest log start that a leader, the journal or Apache Kafka reports.
+        confirmed_offset: The same, but at least `start_offset`.
+        earliest_log_offset: The log start that a leader has recorded with the segments.
+        now_ms: The time by the database's clock.
+        moved_ms: When the log start rose to `confirmed_offset`, if no step records that and the
+            history knows.
+    """
+
+    topic_id: uuid.UUID
+    partition: int
+    topic: str
+    configs: Mapping[str, str] | None
+    start_offset: int | None
+    steps: Sequence[Sequence[Any]] | None
+    reported_offset: int
+    confirmed_offset: int
+    earliest_log_offset: int | None
+    is_tiered: bool
+    now_ms: int
+    moved_ms: int | None
+
+
 # Stored by 0.6.0: no record of a deletion without a trash, which the history dates all the same.
 FATE_COLUMNS: Final = f"""
 q.topic_id, q.partition,
-coalesce(p.topic, a.topic, t.name, k.topic) AS topic,
+coalesce(p.topic, a.topic, t.name, k.topic, '') AS topic,
 t.configs, k.start_offset, k.steps,
 {_REPORTED} AS reported_offset,
 {CONFIRMED} AS confirmed_offset,
@@ -58,7 +90,7 @@ LEFT JOIN kafka_partition a USING (topic_id, partition)
 LEFT JOIN coordinated_log l USING (topic_id, partition)
 LEFT JOIN {HOSTED} t USING (topic_id)
 """
-"""With `FATE_COLUMNS`, gives the rows that `Fates` takes, for the partitions `q`."""
+"""With `FATE_COLUMNS`, selects a `FateRow` for each of the partitions `q`."""
 _LOCKS: Final = [
     text(
         f"SELECT FROM {table} x JOIN {untiered.GIVEN} USING (topic_id, partition) ORDER BY "
@@ -66,7 +98,7 @@ _LOCKS: Final = [
     )
     for table in ("remote_log_partition", "kept_start")
 ]
-_READ: Final = text(f"SELECT {FATE_COLUMNS} FROM {untiered.GIVEN} {FATE_JOINS}")
+_READ: Final = Query(FateRow, text(f"SELECT {FATE_COLUMNS} FROM {untiered.GIVEN} {FATE_JOINS}"))
 _SAVE: Final = text("""
 INSERT INTO kept_start
 SELECT *
@@ -121,7 +153,7 @@ class Fates:
         Call it in the transaction that has made them.
         """
 
-        def moved(key: Key, row: Row[Any]) -> KeptStart:
+        def moved(key: Key, row: FateRow) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps).at(self.earlier_ms(row))
             if (before[key] or 0) > row.reported_offset:
                 return kept.after_fall(row.reported_offset)
@@ -136,9 +168,11 @@ class Fates:
         """
         late = await self._declare_late(_highest(each for each in starts if each.is_untiered))
         offsets = _highest(e for e in starts if not (e.is_untiered and _key_of_start(e) in late))
-        switched_off = _by_key(await self._database.rows(untiered.OF_DECLARATIONS, _given(offsets)))
+        switched_off = _by_key(
+            await self._database.fetch(untiered.OF_DECLARATIONS, _given(offsets))
+        )
 
-        def declared(key: Key, row: Row[Any]) -> KeptStart:
+        def declared(key: Key, row: FateRow) -> KeptStart:
             kept = self.current(row)
             if key in switched_off and _is_off(row):
                 return self._after_untiered_rise(kept, row, switched_off[key], offsets[key])
@@ -157,9 +191,10 @@ class Fates:
         """
         if not offsets:
             return ()
-        logs = _by_key(await self._database.rows(untiered.OF_LATE_DECLARATIONS, _given(offsets)))
+        rows = await self._database.fetch(untiered.OF_LATE_DECLARATIONS, _given(offsets))
+        logs = _by_key(row.earlier for row in rows)
 
-        def final(key: Key, row: Row[Any]) -> KeptStart:
+        def final(key: Key, row: FateRow) -> KeptStart:
             kept = self.current(row)
             before = kept.before_rise_to(offsets[key])
             return kept.completed_by(
@@ -175,9 +210,9 @@ class Fates:
         log starts that brokers report.
         """
         values = _given(starts) | {"offsets": list(starts.values())}
-        logs = _by_key(await connection.execute(untiered.OF_DISKS, values))
+        logs = _by_key(await untiered.OF_DISKS.rows(connection, values))
 
-        def found(key: Key, row: Row[Any]) -> KeptStart:
+        def found(key: Key, row: FateRow) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps)
             if not _is_off(row):
                 return kept
@@ -206,7 +241,7 @@ class Fates:
         await connection.execute(_SAVE_GRACE, {"topic_id": topic_id, "grace_ms": grace_ms})
         rows = await connection.execute(_WITH_STEPS, {"topic_id": topic_id})
 
-        def confirmed(_: Key, row: Row[Any]) -> KeptStart:
+        def confirmed(_: Key, row: FateRow) -> KeptStart:
             kept = self.current(row)
             return kept if is_being_confirmed(row) else kept.after_fall(row.confirmed_offset)
 
@@ -230,13 +265,16 @@ class Fates:
         )
 
     async def _record_final(
-        self, connection: AsyncConnection, query: TextClause, values: Mapping[str, object]
+        self,
+        connection: AsyncConnection,
+        query: Query[untiered.TieringBeginning],
+        values: Mapping[str, object],
     ) -> None:
-        logs = _by_key(await connection.execute(query, values))
+        logs = {log.earlier.key: log for log in await query.rows(connection, values)}
 
-        def final(key: Key, row: Row[Any]) -> KeptStart:
+        def final(key: Key, row: FateRow) -> KeptStart:
             kept = kept_start_of(row.start_offset, row.steps)
-            return self._after_untiered_rise(kept, row, logs[key], logs[key].start_offset)
+            return self._after_untiered_rise(kept, row, logs[key].earlier, logs[key].start_offset)
 
         await self._change(connection, logs, final)
 
@@ -245,37 +283,37 @@ class Fates:
         while rows := await self._database.rows(_UNRECORDED):
             await self.record([(row.topic_id, row.partition) for row in rows])
 
-    async def record(self, keys: Collection[Key]) -> Sequence[Row[Any]]:
+    async def record(self, keys: Collection[Key]) -> Sequence[FateRow]:
         """Brings the rows of these partitions up to date, and returns them as they were."""
         return await self.change(keys, lambda _, row: self.current(row))
 
     async def change(
-        self, keys: Collection[Key], changed: Callable[[Key, Row[Any]], KeptStart]
-    ) -> Sequence[Row[Any]]:
+        self, keys: Collection[Key], changed: Callable[[Key, FateRow], KeptStart]
+    ) -> Sequence[FateRow]:
         """Stores new fates of the partitions that are known, and returns their previous rows."""
         return await self._database.write(
             lambda connection: self._change(connection, keys, changed)
         )
 
-    def current(self, row: Row[Any]) -> KeptStart:
+    def current(self, row: FateRow) -> KeptStart:
         """Returns a partition's kept start as of now."""
         kept = kept_start_of(row.start_offset, row.steps)
         kept = self._after_rise(kept, row, None, row.confirmed_offset, row.moved_ms)
         return kept.at(self.earlier_ms(row))
 
-    def grace_ms(self, row: Row[Any]) -> int:
+    def grace_ms(self, row: FateRow) -> int:
         """Returns the grace period of what is deleted now."""
         rules = self._policy.rules()
-        return rules.grace_ms_of(row.topic or "", row.configs or {})
+        return rules.grace_ms_of(row.topic, row.configs or {})
 
-    def earlier_ms(self, row: Row[Any]) -> int:
+    def earlier_ms(self, row: FateRow) -> int:
         """Returns the time by which grace periods end."""
-        return min(self._clock.now_ms(), int(row.now_ms))
+        return min(self._clock.now_ms(), row.now_ms)
 
     def _after_rise(
         self,
         kept: KeptStart,
-        row: Row[Any],
+        row: FateRow,
         before: int | None,
         after: int,
         at_ms: int | None = None,
@@ -288,7 +326,7 @@ class Fates:
         return kept.after_rise(before, after, at_ms or now_ms, grace_ms)
 
     def _after_untiered_rise(
-        self, kept: KeptStart, row: Row[Any], earlier: Row[Any], after: int
+        self, kept: KeptStart, row: FateRow, earlier: untiered.EarlierTiering, after: int
     ) -> KeptStart:
         """Records a final deletion.
 
@@ -311,12 +349,12 @@ class Fates:
         self,
         connection: AsyncConnection,
         keys: Collection[Key],
-        changed: Callable[[Key, Row[Any]], KeptStart],
-    ) -> Sequence[Row[Any]]:
+        changed: Callable[[Key, FateRow], KeptStart],
+    ) -> Sequence[FateRow]:
         given = _given(keys)
         for lock in _LOCKS:
             await connection.execute(lock, given)
-        rows, saved = [row for row in await connection.execute(_READ, given) if row.topic], []
+        rows, saved = [row for row in await _READ.rows(connection, given) if row.topic], []
         for row in rows:
             stored = kept_start_of(row.start_offset, row.steps)
             since_ms = stored.steps[-1].last_ms if stored.steps else 0
@@ -336,7 +374,10 @@ class Fates:
 
 
 def _given(keys: Collection[Key]) -> dict[str, object]:
-    return {"topic_ids": [key[0] for key in keys], "partitions": [key[1] for key in keys]}
+    return {
+        "topic_ids": [topic_id for topic_id, _ in keys],
+        "partitions": [partition for _, partition in keys],
+    }
 
 
 def _key_of_start(start: DeclaredStart) -> Key:
@@ -347,15 +388,17 @@ def _highest(starts: Iterable[DeclaredStart]) -> dict[Key, int]:
     return {_key_of_start(each): each.offset for each in sorted(starts)}
 
 
-def _by_key(logs: Iterable[Row[Any]]) -> dict[Key, Row[Any]]:
-    return {(log.topic_id, log.partition): log for log in logs}
+def _by_key(logs: Iterable[untiered.EarlierTiering]) -> dict[Key, untiered.EarlierTiering]:
+    return {log.key: log for log in logs}
 
 
-def _is_off(row: Row[Any]) -> bool:
+def _is_off(row: FateRow) -> bool:
     """Whether a partition is not tiered. The setting shows that tiering has begun before a leader does."""
     return not (row.is_tiered or is_true(row.configs or {}, REMOTE_STORAGE_ENABLE))
 
 
-def is_being_confirmed(row: Row[Any]) -> bool:
+def is_being_confirmed(row: FateRow) -> bool:
     """Whether the last recorded rise is so recent that it counts without a confirmation."""
-    return bool(row.steps) and Step(*row.steps[-1]).last_ms > row.now_ms - _CONFIRMATION_MS
+    if not row.steps:
+        return False
+    return Step(*row.steps[-1]).last_ms > row.now_ms - _CONFIRMATION_MS

@@ -11,6 +11,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.remote_log import rows
 
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
@@ -21,20 +22,23 @@ SELECT history_from_ms FROM remote_log_partition WHERE topic_id = :topic_id AND 
 """)
 
 # A segment's other fields are in its row, or in the history entry of its deletion.
-_AT: Final = text(f"""
-WITH newest AS (
-  SELECT DISTINCT ON (segment_id) segment_id, to_state, broker_id, event_timestamp_ms, custom_metadata
-  FROM remote_log_segment_event
-  WHERE topic_id = :topic_id AND partition = :partition AND segment_id IS NOT NULL AND timestamp_ms <= :timestamp_ms
-  ORDER BY segment_id, sequence DESC),
-known AS (
-  SELECT n.*, coalesce(to_jsonb(s) - 'custom_metadata', (
-    SELECT g.gone_segment FROM remote_log_segment_event g
-    WHERE g.segment_id = n.segment_id AND g.gone_segment IS NOT NULL LIMIT 1)) AS segment
-  FROM newest n LEFT JOIN remote_log_segment s ON s.segment_id = n.segment_id
-  WHERE n.to_state <> {_GONE})
-SELECT * FROM known WHERE segment IS NOT NULL ORDER BY (segment ->> 'start_offset')::bigint, segment_id
-""")
+_AT: Final = Query(
+    rows.SegmentEventRow,
+    text(f"""
+    WITH newest AS (
+      SELECT DISTINCT ON (segment_id) segment_id, to_state, broker_id, event_timestamp_ms, custom_metadata
+      FROM remote_log_segment_event
+      WHERE topic_id = :topic_id AND partition = :partition AND segment_id IS NOT NULL AND timestamp_ms <= :timestamp_ms
+      ORDER BY segment_id, sequence DESC),
+    known AS (
+      SELECT n.*, coalesce(to_jsonb(s) - 'custom_metadata', (
+        SELECT g.gone_segment FROM remote_log_segment_event g
+        WHERE g.segment_id = n.segment_id AND g.gone_segment IS NOT NULL LIMIT 1)) AS segment
+      FROM newest n LEFT JOIN remote_log_segment s ON s.segment_id = n.segment_id
+      WHERE n.to_state <> {_GONE})
+    SELECT * FROM known WHERE segment IS NOT NULL ORDER BY (segment ->> 'start_offset')::bigint, segment_id
+    """),
+)
 
 _HIGHEST_DELETED: Final = text(f"""
 WITH deleted AS MATERIALIZED (
@@ -69,14 +73,15 @@ class RemoteLogHistoryReader:
         """
         values = rows.partition_key(tip).values | {"timestamp_ms": timestamp_ms}
 
-        async def work(connection: AsyncConnection) -> list[rows.Columns]:
+        async def work(connection: AsyncConnection) -> list[rows.SegmentEventRow]:
             start_ms = await connection.scalar(_HISTORY_FROM, values)
             if start_ms is not None and timestamp_ms < start_ms:
                 raise OffsetOutOfRangeError(
                     f"the history of {tip} starts at {start_ms} ms and does not cover {timestamp_ms} ms",
                     metadata={"offset": str(timestamp_ms)},
                 )
-            return list((await connection.execute(_AT, values)).mappings())
+            return await _AT.rows(connection, values)
 
         for row in await self._database.snapshot(work):
-            yield rows.segment_at_event(tip, row)
+            if (segment := rows.segment_at_event(tip, row)) is not None:
+                yield segment

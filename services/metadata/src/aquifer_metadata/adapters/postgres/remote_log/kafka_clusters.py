@@ -3,8 +3,8 @@
 import json
 import secrets
 import uuid
-from collections.abc import AsyncIterator, Sequence
-from typing import Final
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.remote_log.origins import ANOTHER_PLUGIN, IMPORTED_UNCHECKED
@@ -14,6 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.domain.kafka_clusters import (
     FinalLogStart,
@@ -141,40 +142,93 @@ FROM recorded r
 WHERE (e.topic_id, e.partition, e.segment_id) = (r.topic_id, r.partition, r.segment_id)
   AND e.leader_epoch = ANY(r.leader_epochs)
 """)
-_REPORTS: Final = text("""
-SELECT cluster_id, broker_id, report, greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint AS age_ms,
-  (SELECT jsonb_object_agg(topic_id, t.cluster_id) FROM kafka_topic t
-    WHERE topic_id = ANY(b.topic_ids) AND t.cluster_id <> b.cluster_id) AS other_owners
-FROM kafka_broker b WHERE (cluster_id, broker_id) > (:cluster_id, :broker_id) ORDER BY cluster_id, broker_id LIMIT 16
-""")
-_TOPICS: Final = text("""
-SELECT DISTINCT ON (topic_id) topic_id, topic, coalesce(cluster_id, '') AS cluster_id,
-  restored_from IS NOT NULL AS is_restored
-FROM remote_log_partition p
-LEFT JOIN kafka_topic USING (topic_id)
-WHERE topic_id > :after
-  AND :name IN (topic, '')
-  AND delete_state IS NULL
-  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id)
-  AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id)
-  AND EXISTS (
-    SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)
-ORDER BY topic_id LIMIT 1000
-""")
+
+
+class _ReportRow(NamedTuple):
+    """A broker's report. `other_owners` maps the ids of its topics that another cluster owns to
+    that cluster.
+    """
+
+    cluster_id: str
+    broker_id: int
+    report: bytes
+    age_ms: int
+    other_owners: Mapping[str, str] | None
+
+
+_REPORTS: Final = Query(
+    _ReportRow,
+    text("""
+    SELECT cluster_id, broker_id, report,
+      greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint AS age_ms,
+      (SELECT jsonb_object_agg(topic_id, t.cluster_id)
+       FROM kafka_topic t
+       WHERE topic_id = ANY(b.topic_ids) AND t.cluster_id <> b.cluster_id) AS other_owners
+    FROM kafka_broker b
+    WHERE (cluster_id, broker_id) > (:cluster_id, :broker_id)
+    ORDER BY cluster_id, broker_id LIMIT 16
+    """),
+)
+
+
+class _TopicRow(NamedTuple):
+    topic_id: uuid.UUID
+    topic: str
+    cluster_id: str
+    is_restored: bool
+
+
+_TOPICS: Final = Query(
+    _TopicRow,
+    text("""
+    SELECT DISTINCT ON (topic_id) topic_id, topic, coalesce(cluster_id, '') AS cluster_id,
+      restored_from IS NOT NULL AS is_restored
+    FROM remote_log_partition p
+    LEFT JOIN kafka_topic USING (topic_id)
+    WHERE topic_id > :after
+      AND :name IN (topic, '')
+      AND delete_state IS NULL
+      AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id)
+      AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id)
+      AND EXISTS (
+        SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)
+    ORDER BY topic_id LIMIT 1000
+    """),
+)
 _COUNT_PAGE: Final = 20_000
-_COUNTS: Final = text(f"""
-WITH page AS MATERIALIZED (
-  SELECT partition, version, {LAST_REASON} AS reason
-  FROM remote_log_segment s
-  WHERE topic_id = :topic_id
-    AND (partition, version) > (:partition, :version)
-    AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
-  ORDER BY partition, version LIMIT {_COUNT_PAGE})
-SELECT max(ARRAY[partition, version]) AS last, count(*) AS segments,
-  count(*) FILTER (WHERE reason = '{ANOTHER_PLUGIN}') AS other,
-  count(*) FILTER (WHERE reason = '{IMPORTED_UNCHECKED}') AS unchecked
-FROM page
-""")
+
+
+class _Counts(NamedTuple):
+    """A number of finished segments, and how many of them are another plugin's or unchecked."""
+
+    segments: int
+    other_plugin: int
+    unchecked: int
+
+
+class _CountsRow(NamedTuple):
+    """The counts of a page, and the partition and version of its last segment."""
+
+    last: tuple[int, int] | None
+    counts: _Counts
+
+
+_COUNTS: Final = Query(
+    _CountsRow,
+    text(f"""
+    WITH page AS MATERIALIZED (
+      SELECT partition, version, {LAST_REASON} AS reason
+      FROM remote_log_segment s
+      WHERE topic_id = :topic_id
+        AND (partition, version) > (:partition, :version)
+        AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
+      ORDER BY partition, version LIMIT {_COUNT_PAGE})
+    SELECT max(ARRAY[partition, version]) AS last, count(*) AS segments,
+      count(*) FILTER (WHERE reason = '{ANOTHER_PLUGIN}') AS other_plugin,
+      count(*) FILTER (WHERE reason = '{IMPORTED_UNCHECKED}') AS unchecked
+    FROM page
+    """),
+)
 _FORGET_BROKERS: Final = text("""
 DELETE FROM kafka_broker
 WHERE cluster_id = :cluster_id AND broker_id = coalesce(CAST(:broker_id AS int), broker_id)
@@ -281,7 +335,7 @@ class SqlKafkaClusters:
 
     async def reports(self) -> AsyncIterator[StoredReport]:
         cluster_id, broker_id = "", -1
-        while rows := await self._database.rows(
+        while rows := await self._database.fetch(
             _REPORTS, {"cluster_id": cluster_id, "broker_id": broker_id}
         ):
             for row in rows:
@@ -292,16 +346,22 @@ class SqlKafkaClusters:
 
     async def topics(self, name: str, *, with_counts: bool) -> AsyncIterator[list[KafkaTopic]]:
         after = uuid.UUID(int=0)
-        while rows := await self._database.rows(_TOPICS, {"name": name, "after": after}):
-            yield [
-                KafkaTopic(
-                    str(from_uuid(row.topic_id)),
-                    row.topic,
-                    row.cluster_id,
-                    *(await self._counts(row.topic_id) if with_counts else ()),
-                )._replace(is_restored=row.is_restored)
-                for row in rows
-            ]
+        while rows := await self._database.fetch(_TOPICS, {"name": name, "after": after}):
+            topics = []
+            for row in rows:
+                counts = await self._counts(row.topic_id) if with_counts else _Counts(0, 0, 0)
+                topics.append(
+                    KafkaTopic(
+                        topic_id=str(from_uuid(row.topic_id)),
+                        name=row.topic,
+                        cluster_id=row.cluster_id,
+                        segments=counts.segments,
+                        other_plugin_segments=counts.other_plugin,
+                        unchecked_segments=counts.unchecked,
+                        is_restored=row.is_restored,
+                    )
+                )
+            yield topics
             after = rows[-1].topic_id
 
     async def forget(self, cluster_id: str, broker_id: int | None) -> tuple[list[int], int]:
@@ -315,16 +375,20 @@ class SqlKafkaClusters:
 
         return await self._database.write(work)
 
-    async def _counts(self, topic_id: uuid.UUID) -> list[int]:
+    async def _counts(self, topic_id: uuid.UUID) -> _Counts:
         """Counts a topic's finished, foreign and unchecked segments, in pages so that no statement
         reads all of a large topic.
         """
-        totals, last = [0, 0, 0], (-1, 0)
+        totals, partition, version = _Counts(0, 0, 0), -1, 0
         while True:
-            [row] = await self._database.rows(
-                _COUNTS, {"topic_id": topic_id, "partition": last[0], "version": last[1]}
+            [row] = await self._database.fetch(
+                _COUNTS, {"topic_id": topic_id, "partition": partition, "version": version}
             )
-            last, (segments, other, unchecked) = row.last, totals
-            totals = [segments + row.segments, other + row.other, unchecked + row.unchecked]
-            if row.segments < _COUNT_PAGE:
+            totals = _Counts(
+                totals.segments + row.counts.segments,
+                totals.other_plugin + row.counts.other_plugin,
+                totals.unchecked + row.counts.unchecked,
+            )
+            if row.last is None or row.counts.segments < _COUNT_PAGE:
                 return totals
+            partition, version = row.last

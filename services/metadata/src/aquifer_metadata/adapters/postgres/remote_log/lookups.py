@@ -16,6 +16,7 @@ from aquifer_core.state import RemotePartitionDeleteState
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.remote_log import rows
 
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
@@ -34,25 +35,37 @@ _OF_QUESTION = FLOOR.format(
     leader_epoch="q.leader_epoch",
     offset="q.log_offset",
 )
+
+
+class _LookupRow(NamedTuple):
+    """The state of the partition's deletion, and the segment if one was found."""
+
+    delete_state: int | None
+    segment: rows.SegmentRow | None
+
+
 # Each subquery returns at most one row, so the plan is one probe per index and lookup.
-LOOKUP: Final = DriverStatement(f"""
-SELECT p.delete_state, {rows.METADATA_COLUMNS}
-FROM unnest(
-    %(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[])
-  WITH ORDINALITY AS q (topic_id, partition, leader_epoch, log_offset, number)
-LEFT JOIN LATERAL (
-  SELECT p.delete_state
-  FROM remote_log_partition p
-  WHERE p.topic_id = q.topic_id AND p.partition = q.partition
-  LIMIT 1) p ON true
-LEFT JOIN LATERAL ({_OF_QUESTION}) f ON true
-LEFT JOIN LATERAL (
-  SELECT *
-  FROM remote_log_segment s
-  WHERE s.segment_id = f.segment_id AND f.end_offset >= q.log_offset
-  LIMIT 1) s ON true
-ORDER BY q.number
-""")
+LOOKUP: Final = Query(
+    _LookupRow,
+    DriverStatement(f"""
+    SELECT p.delete_state, {rows.METADATA_COLUMNS}
+    FROM unnest(
+        %(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[])
+      WITH ORDINALITY AS q (topic_id, partition, leader_epoch, log_offset, number)
+    LEFT JOIN LATERAL (
+      SELECT p.delete_state
+      FROM remote_log_partition p
+      WHERE p.topic_id = q.topic_id AND p.partition = q.partition
+      LIMIT 1) p ON true
+    LEFT JOIN LATERAL ({_OF_QUESTION}) f ON true
+    LEFT JOIN LATERAL (
+      SELECT *
+      FROM remote_log_segment s
+      WHERE s.segment_id = f.segment_id AND f.end_offset >= q.log_offset
+      LIMIT 1) s ON true
+    ORDER BY q.number
+    """),
+)
 
 
 _MAX_BATCH_SIZE: Final = 64
@@ -71,7 +84,7 @@ class RemoteLogLookups:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._batcher: RequestBatcher[LookupRequest, Sequence[Any]] = RequestBatcher(
+        self._batcher: RequestBatcher[LookupRequest, _LookupRow] = RequestBatcher(
             self._query,
             most_together=_MAX_BATCH_SIZE,
             # A value that the driver rejects affects one request; a database failure affects the
@@ -82,17 +95,13 @@ class RemoteLogLookups:
     async def find(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        delete_state, *columns = await self._batcher.answer(
-            LookupRequest(tip, leader_epoch, offset)
-        )
-        if delete_state == _FORGOTTEN:
+        row = await self._batcher.answer(LookupRequest(tip, leader_epoch, offset))
+        if row.delete_state == _FORGOTTEN:
             raise partition_gone(tip)
-        row = dict(zip(rows.METADATA_COLUMN_NAMES, columns, strict=True))
-        return None if row["segment_id"] is None else rows.segment_from_row(tip, row)
+        return None if row.segment is None else rows.segment_from_row(tip, row.segment)
 
-    async def _query(self, requests: Sequence[LookupRequest]) -> Sequence[Sequence[Any]]:
-        values = lookup_values(requests)
-        return await self._database.read(lambda connection: LOOKUP.rows(connection, values))
+    async def _query(self, requests: Sequence[LookupRequest]) -> Sequence[_LookupRow]:
+        return await self._database.fetch(LOOKUP, lookup_values(requests))
 
 
 def lookup_values(requests: Sequence[LookupRequest]) -> Mapping[str, Any]:

@@ -83,7 +83,8 @@ class RemoteLogPurging:
         """Resumes interrupted purges, and returns the number of partitions."""
         run = self._sweeps.begin()
         query = _ALL_LEFT_OVER if run.since_ms is None else _RECENTLY_LEFT_OVER
-        keys = [PartitionKey(*row) for row in await self._database.rows(query, run._asdict())]
+        rows = await self._database.rows(query, run._asdict())
+        keys = [PartitionKey(topic_id, partition) for topic_id, partition in rows]
         for key in keys:
             await self._forget(key)
         if len(keys) < _LEFT_OVER_AT_ONCE:

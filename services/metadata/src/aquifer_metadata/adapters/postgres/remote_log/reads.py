@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
@@ -10,13 +10,14 @@ from aquifer_core.ports import SegmentEvent
 from aquifer_core.remote_log.lineage import has_records_of, lineage_entries
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
-from sqlalchemy import text
+from sqlalchemy import TextClause, text
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.remote_log.lookups import FLOOR
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    SEGMENT_COLUMNS,
-    Columns,
+    METADATA_COLUMNS,
+    SegmentRow,
     partition_key,
     segment_from_row,
     segment_uuid,
@@ -47,23 +48,37 @@ SELECT coalesce(
 WHERE {_NOT_FORGOTTEN}
 """)
 
-PAGE = text(f"""
-SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s
-WHERE s.topic_id = :topic_id AND s.partition = :partition
-  AND (s.start_offset, s.segment_id) > (:after_offset, :after_id) AND {_NOT_FORGOTTEN}
-ORDER BY s.start_offset, s.segment_id LIMIT :page_size
-""")
+PAGE = Query(
+    SegmentRow,
+    text(f"""
+    SELECT {METADATA_COLUMNS} FROM remote_log_segment s
+    WHERE s.topic_id = :topic_id AND s.partition = :partition
+      AND (s.start_offset, s.segment_id) > (:after_offset, :after_id) AND {_NOT_FORGOTTEN}
+    ORDER BY s.start_offset, s.segment_id LIMIT :page_size
+    """),
+)
 
-_IDS_OF_EPOCH = text(f"""
-SELECT s.segment_id FROM remote_log_segment_epoch e JOIN remote_log_segment s ON s.segment_id = e.segment_id
-WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = :leader_epoch AND {_NOT_FORGOTTEN}
-ORDER BY s.start_offset, s.segment_id
-""")
 
-_BY_IDS = text(f"""
-SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE s.segment_id = ANY(:ids)
-ORDER BY s.start_offset, s.segment_id
-""")
+class _IdRow(NamedTuple):
+    segment_id: uuid.UUID
+
+
+_IDS_OF_EPOCH = Query(
+    _IdRow,
+    text(f"""
+    SELECT s.segment_id FROM remote_log_segment_epoch e JOIN remote_log_segment s ON s.segment_id = e.segment_id
+    WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = :leader_epoch AND {_NOT_FORGOTTEN}
+    ORDER BY s.start_offset, s.segment_id
+    """),
+)
+
+_BY_IDS = Query(
+    SegmentRow,
+    text(f"""
+    SELECT {METADATA_COLUMNS} FROM remote_log_segment s WHERE s.segment_id = ANY(:ids)
+    ORDER BY s.start_offset, s.segment_id
+    """),
+)
 
 _SIZE = text(f"""
 SELECT coalesce(sum(s.segment_size_bytes), 0)::bigint
@@ -71,61 +86,93 @@ FROM remote_log_segment_epoch e JOIN remote_log_segment s ON s.segment_id = e.se
 WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = :leader_epoch AND {_NOT_FORGOTTEN}
 """)
 
-_NEXT_WITH_TXN_INDEX = text(f"""
-WITH first AS ({_FLOOR}),
-found AS (
-  SELECT e.segment_id, e.start_offset FROM first, remote_log_segment_epoch e
-  WHERE first.end_offset >= :offset
-    AND e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = :leader_epoch
-    AND e.start_offset >= first.start_offset AND e.referenced AND NOT e.txn_index_empty
-  ORDER BY e.start_offset LIMIT 1),
-chain AS (
-  SELECT e.start_offset, lag(e.end_offset) OVER (ORDER BY e.start_offset) AS reached
-  FROM first, found, remote_log_segment_epoch e
-  WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = :leader_epoch
-    AND e.start_offset BETWEEN first.start_offset AND found.start_offset AND e.referenced)
-SELECT {SEGMENT_COLUMNS} FROM found JOIN remote_log_segment s ON s.segment_id = found.segment_id
-WHERE {_NOT_FORGOTTEN} AND NOT EXISTS (SELECT FROM chain WHERE start_offset > reached + 1)
-""")
+_NEXT_WITH_TXN_INDEX = Query(
+    SegmentRow,
+    text(f"""
+    WITH first AS ({_FLOOR}),
+    found AS (
+      SELECT e.segment_id, e.start_offset FROM first, remote_log_segment_epoch e
+      WHERE first.end_offset >= :offset
+        AND e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = :leader_epoch
+        AND e.start_offset >= first.start_offset AND e.referenced AND NOT e.txn_index_empty
+      ORDER BY e.start_offset LIMIT 1),
+    chain AS (
+      SELECT e.start_offset, lag(e.end_offset) OVER (ORDER BY e.start_offset) AS reached
+      FROM first, found, remote_log_segment_epoch e
+      WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = :leader_epoch
+        AND e.start_offset BETWEEN first.start_offset AND found.start_offset AND e.referenced)
+    SELECT {METADATA_COLUMNS} FROM found JOIN remote_log_segment s ON s.segment_id = found.segment_id
+    WHERE {_NOT_FORGOTTEN} AND NOT EXISTS (SELECT FROM chain WHERE start_offset > reached + 1)
+    """),
+)
 
-_BY_TIMESTAMP = text(f"""
-SELECT {SEGMENT_COLUMNS}
-FROM remote_log_segment s
-WHERE s.topic_id = :topic_id
-  AND s.partition = :partition
-  AND s.state = {_FINISHED}
-  AND s.max_timestamp_ms >= :timestamp_ms
-  AND s.end_offset >= :min_end_offset
-  AND {_NOT_FORGOTTEN}
-  AND s.start_offset >= :after_start
-  AND (s.start_offset, -s.end_offset, s.segment_id)
-    > (:after_start, -CAST(:after_end AS bigint), :after_id)
-ORDER BY s.start_offset, s.end_offset DESC, s.segment_id
-LIMIT :page_size
-""")
+_BY_TIMESTAMP = Query(
+    SegmentRow,
+    text(f"""
+    SELECT {METADATA_COLUMNS}
+    FROM remote_log_segment s
+    WHERE s.topic_id = :topic_id
+      AND s.partition = :partition
+      AND s.state = {_FINISHED}
+      AND s.max_timestamp_ms >= :timestamp_ms
+      AND s.end_offset >= :min_end_offset
+      AND {_NOT_FORGOTTEN}
+      AND s.start_offset >= :after_start
+      AND (s.start_offset, -s.end_offset, s.segment_id)
+        > (:after_start, -CAST(:after_end AS bigint), :after_id)
+    ORDER BY s.start_offset, s.end_offset DESC, s.segment_id
+    LIMIT :page_size
+    """),
+)
 
 _EARLIEST = text(f"""
 SELECT earliest_log_offset FROM remote_log_partition
 WHERE topic_id = :topic_id AND partition = :partition AND delete_state IS DISTINCT FROM {_FORGOTTEN}
 """)
 
-# Pruning keeps the event of the current offset. An offset that a rebuild restored has none.
-_RECORDED_START = text(f"""
-SELECT p.earliest_log_offset, (
-  SELECT e.leader_epoch FROM remote_log_segment_event e
-  WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.earliest_log_offset = p.earliest_log_offset
-  ORDER BY e.version DESC LIMIT 1) AS leader_epoch
-FROM remote_log_partition p
-WHERE p.topic_id = :topic_id AND p.partition = :partition AND p.earliest_log_offset IS NOT NULL
-  AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
-""")
 
-_HISTORY = text("""
-SELECT sequence, from_state, to_state, broker_id, leader_epoch, reason, trace_id, timestamp_ms
-FROM remote_log_segment_event
-WHERE segment_id = :segment_id AND topic_id = :topic_id AND partition = :partition
-ORDER BY sequence
-""")
+class _StartRow(NamedTuple):
+    """A recorded log start offset, and the epoch of the leader that has recorded it."""
+
+    earliest_log_offset: int
+    leader_epoch: int | None
+
+
+# Pruning keeps the event of the current offset. An offset that a rebuild restored has none.
+_RECORDED_START = Query(
+    _StartRow,
+    text(f"""
+    SELECT p.earliest_log_offset, (
+      SELECT e.leader_epoch FROM remote_log_segment_event e
+      WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.earliest_log_offset = p.earliest_log_offset
+      ORDER BY e.version DESC LIMIT 1) AS leader_epoch
+    FROM remote_log_partition p
+    WHERE p.topic_id = :topic_id AND p.partition = :partition AND p.earliest_log_offset IS NOT NULL
+      AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
+    """),
+)
+
+
+class _HistoryRow(NamedTuple):
+    sequence: int
+    from_state: int | None
+    to_state: int
+    broker_id: int
+    leader_epoch: int | None
+    reason: str
+    trace_id: str
+    timestamp_ms: int
+
+
+_HISTORY = Query(
+    _HistoryRow,
+    text("""
+    SELECT sequence, from_state, to_state, broker_id, leader_epoch, reason, trace_id, timestamp_ms
+    FROM remote_log_segment_event
+    WHERE segment_id = :segment_id AND topic_id = :topic_id AND partition = :partition
+    ORDER BY sequence
+    """),
+)
 
 _MATCHES_PER_READ = 32
 
@@ -138,8 +185,7 @@ class RemoteLogReads:
         self._page_size = page_size
 
     async def highest_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
-        rows = await self._rows(HIGHEST, tip, leader_epoch=leader_epoch)
-        return rows[0]["highest_offset"] if rows else None
+        return await self._number(HIGHEST, tip, leader_epoch=leader_epoch)
 
     async def segments(
         self, tip: TopicIdPartition, leader_epoch: int | None = None, *, from_offset: int = 0
@@ -158,8 +204,7 @@ class RemoteLogReads:
                 yield segment_from_row(tip, row)
 
     async def size(self, tip: TopicIdPartition, leader_epoch: int) -> int:
-        [row] = await self._rows(_SIZE, tip, leader_epoch=leader_epoch)
-        return int(row["coalesce"])
+        return await self._number(_SIZE, tip, leader_epoch=leader_epoch) or 0
 
     async def next_with_txn_index(
         self, tip: TopicIdPartition, leader_epoch: int, offset: int
@@ -199,15 +244,14 @@ class RemoteLogReads:
             }
 
     async def earliest_log_offset(self, tip: TopicIdPartition) -> int | None:
-        rows = await self._rows(_EARLIEST, tip)
-        return rows[0]["earliest_log_offset"] if rows else None
+        return await self._number(_EARLIEST, tip)
 
     async def recorded_log_start(self, tip: TopicIdPartition) -> RecordedLogStart | None:
         rows = await self._rows(_RECORDED_START, tip)
         if not rows:
             return None
         return RecordedLogStart(
-            offset=rows[0]["earliest_log_offset"], leader_epoch=rows[0]["leader_epoch"]
+            offset=rows[0].earliest_log_offset, leader_epoch=rows[0].leader_epoch
         )
 
     async def history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
@@ -218,7 +262,7 @@ class RemoteLogReads:
 
     async def _pages(
         self, tip: TopicIdPartition, from_offset: int
-    ) -> AsyncIterator[Sequence[Columns]]:
+    ) -> AsyncIterator[Sequence[SegmentRow]]:
         after_offset, after_id = from_offset - 1, _LAST_ID
         while True:
             page = await self._rows(
@@ -227,32 +271,40 @@ class RemoteLogReads:
             yield page
             if len(page) < self._page_size:
                 return
-            after_offset, after_id = page[-1]["start_offset"], page[-1]["segment_id"]
+            after_offset, after_id = page[-1].start_offset, page[-1].segment_id
 
     async def _pages_of(
         self, tip: TopicIdPartition, leader_epoch: int
-    ) -> AsyncIterator[Sequence[Columns]]:
+    ) -> AsyncIterator[Sequence[SegmentRow]]:
         rows = await self._rows(_IDS_OF_EPOCH, tip, leader_epoch=leader_epoch)
-        ids = [row["segment_id"] for row in rows]
+        ids = [row.segment_id for row in rows]
         for first in range(0, len(ids), self._page_size):
             yield await self._rows(_BY_IDS, tip, ids=ids[first : first + self._page_size])
 
-    async def _rows(
-        self, statement: Any, tip: TopicIdPartition, **parameters: Any
-    ) -> Sequence[Columns]:
-        return await self._database.mappings(statement, partition_key(tip).values | parameters)
+    async def _rows[R: tuple[object, ...]](
+        self, query: Query[R], tip: TopicIdPartition, **parameters: object
+    ) -> Sequence[R]:
+        return await self._database.fetch(query, partition_key(tip).values | parameters)
+
+    async def _number(
+        self, query: TextClause, tip: TopicIdPartition, **parameters: object
+    ) -> int | None:
+        """Returns the only value of a query about a partition, or None if it finds no row."""
+        values = partition_key(tip).values | parameters
+        number: int | None = await self._database.scalar(query, values)
+        return number
 
 
-def _event(segment_id: RemoteLogSegmentId, row: Columns) -> SegmentEvent:
-    before = row["from_state"]
+def _event(segment_id: RemoteLogSegmentId, row: _HistoryRow) -> SegmentEvent:
+    before = row.from_state
     return SegmentEvent(
-        sequence=row["sequence"],
+        sequence=row.sequence,
         segment_id=segment_id,
         from_state=None if before is None else RemoteLogSegmentState(before),
-        to_state=RemoteLogSegmentState(row["to_state"]),
-        broker_id=row["broker_id"],
-        leader_epoch=row["leader_epoch"],
-        reason=row["reason"],
-        trace_id=row["trace_id"],
-        timestamp_ms=row["timestamp_ms"],
+        to_state=RemoteLogSegmentState(row.to_state),
+        broker_id=row.broker_id,
+        leader_epoch=row.leader_epoch,
+        reason=row.reason,
+        trace_id=row.trace_id,
+        timestamp_ms=row.timestamp_ms,
     )

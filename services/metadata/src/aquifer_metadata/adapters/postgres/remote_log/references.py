@@ -7,13 +7,14 @@ more, or the same and was finished later. When a covering copy is deleted, the c
 covered become visible again.
 """
 
+import uuid
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
+from aquifer_metadata.adapters.postgres.engine.query import Query
 
 _RANGES = (
     "unnest(CAST(:epochs AS int[]), CAST(:epoch_starts AS bigint[]), CAST(:epoch_ends AS bigint[]))"
@@ -51,23 +52,39 @@ WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.leader_epoch = r
   AND e.segment_id = :segment_id
 """)
 
-_UNCOVERED = text(f"""
-SELECT r.leader_epoch AS of_epoch, e.segment_id, e.start_offset, e.end_offset, e.referenced, e.finished_version
-FROM {_RANGES} AS r (leader_epoch, start_offset, end_offset)
-CROSS JOIN LATERAL (
-  SELECT d.* FROM remote_log_segment_epoch d
-  WHERE d.topic_id = :topic_id AND d.partition = :partition AND d.leader_epoch = r.leader_epoch
-    AND d.start_offset BETWEEN r.start_offset AND r.end_offset AND d.finished_version IS NOT NULL AND NOT d.referenced
-  UNION ALL
-  SELECT i.* FROM remote_log_segment_epoch i
-  WHERE i.topic_id = :topic_id AND i.partition = :partition AND i.leader_epoch = r.leader_epoch
-    AND i.start_offset BETWEEN r.start_offset AND r.end_offset AND i.referenced
-  UNION ALL
-  (SELECT o.* FROM remote_log_segment_epoch o
-   WHERE o.topic_id = :topic_id AND o.partition = :partition AND o.leader_epoch = r.leader_epoch
-     AND o.start_offset < r.start_offset AND o.referenced
-   ORDER BY o.start_offset DESC LIMIT 1)) e
-""")
+
+class _RangeRow(NamedTuple):
+    """The offsets that a finished segment has in one leader epoch."""
+
+    leader_epoch: int
+    segment_id: uuid.UUID
+    start_offset: int
+    end_offset: int
+    referenced: bool
+    finished_version: int
+
+
+_UNCOVERED = Query(
+    _RangeRow,
+    text(f"""
+    SELECT r.leader_epoch, e.segment_id, e.start_offset, e.end_offset, e.referenced, e.finished_version
+    FROM {_RANGES} AS r (leader_epoch, start_offset, end_offset)
+    CROSS JOIN LATERAL (
+      SELECT d.* FROM remote_log_segment_epoch d
+      WHERE d.topic_id = :topic_id AND d.partition = :partition AND d.leader_epoch = r.leader_epoch
+        AND d.start_offset BETWEEN r.start_offset AND r.end_offset
+        AND d.finished_version IS NOT NULL AND NOT d.referenced
+      UNION ALL
+      SELECT i.* FROM remote_log_segment_epoch i
+      WHERE i.topic_id = :topic_id AND i.partition = :partition AND i.leader_epoch = r.leader_epoch
+        AND i.start_offset BETWEEN r.start_offset AND r.end_offset AND i.referenced
+      UNION ALL
+      (SELECT o.* FROM remote_log_segment_epoch o
+       WHERE o.topic_id = :topic_id AND o.partition = :partition AND o.leader_epoch = r.leader_epoch
+         AND o.start_offset < r.start_offset AND o.referenced
+       ORDER BY o.start_offset DESC LIMIT 1)) e
+    """),
+)
 
 _REFERENCE_AGAIN = text("""
 UPDATE remote_log_segment_epoch SET referenced = true
@@ -94,13 +111,13 @@ async def unreference(connection: AsyncConnection, values: Mapping[str, Any]) ->
 
 async def reference_uncovered(connection: AsyncConnection, values: Mapping[str, Any]) -> None:
     """Restores the finished segments that begin in the given ranges of epochs, and that no other covers any more."""
-    rows = (await connection.execute(_UNCOVERED, values)).mappings().all()
+    rows = await _UNCOVERED.rows(connection, values)
     again = [
         {
             "topic_id": values["topic_id"],
             "partition": values["partition"],
-            "leader_epoch": row["of_epoch"],
-            "segment_id": row["segment_id"],
+            "leader_epoch": row.leader_epoch,
+            "segment_id": row.segment_id,
         }
         for row in _newly_uncovered(rows)
     ]
@@ -108,25 +125,25 @@ async def reference_uncovered(connection: AsyncConnection, values: Mapping[str, 
         await connection.execute(_REFERENCE_AGAIN, again)
 
 
-def _newly_uncovered(rows: Iterable[Columns]) -> list[Columns]:
+def _newly_uncovered(rows: Iterable[_RangeRow]) -> list[_RangeRow]:
     """Unreferenced segments that no other covers, ordered with covering ones first."""
     ordered = sorted(
         rows,
         key=lambda row: (
-            row["of_epoch"],
-            row["start_offset"],
-            -row["end_offset"],
-            -row["finished_version"],
+            row.leader_epoch,
+            row.start_offset,
+            -row.end_offset,
+            -row.finished_version,
         ),
     )
     uncovered = []
     epoch, reached = None, -1
     for row in ordered:
-        if row["of_epoch"] != epoch:
-            epoch, reached = row["of_epoch"], -1
-        if row["end_offset"] <= reached:
+        if row.leader_epoch != epoch:
+            epoch, reached = row.leader_epoch, -1
+        if row.end_offset <= reached:
             continue
-        reached = row["end_offset"]
-        if not row["referenced"]:
+        reached = row.end_offset
+        if not row.referenced:
             uncovered.append(row)
     return uncovered

@@ -22,11 +22,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
 from aquifer_metadata.adapters.postgres.remote_log import write_steps
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
-from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    Columns,
-    partition_key,
-    segment_values,
-)
+from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_values
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
 
 _STARTED: Final = RemoteLogSegmentState.COPY_SEGMENT_STARTED
@@ -89,8 +85,8 @@ class SqlReplacements:
                 lifecycle.check_same_segment(known, replacement.at(known.generation).output)
                 return known.generation
             await _check(connection, replacement)
-            added = replacement.at(partition["generation"] + 1).output
-            values = {**segment_values(added), **origin, "version": partition["version"]}
+            added = replacement.at(partition.generation + 1).output
+            values = {**segment_values(added), **origin, "version": partition.version}
             if not await connection.scalar(statements.ADD, values):
                 raise _lost(replacement, "its id has been used before")
             return added.generation
@@ -112,11 +108,11 @@ class SqlReplacements:
                 return  # by a repetition that had the lock first
             if begun is None or begun.state is not _STARTED:
                 raise _lost(replacement, "it has been rolled back")
-            if begun.generation != partition["generation"]:
+            if begun.generation != partition.generation:
                 raise _lost(replacement, "another replacement has begun since")
             await _check(connection, replace(replacement, output=begun))
             done = replace(begun, state=_FINISHED, custom_metadata=output.custom_metadata)
-            change = {"from_state": int(_STARTED), "version": partition["version"]}
+            change = {"from_state": int(_STARTED), "version": partition.version}
             await write_steps.apply_update(
                 connection, _STARTED, _FINISHED, {**segment_values(done), **origin, **change}
             )
@@ -134,7 +130,9 @@ class SqlReplacements:
         }
 
 
-async def _take(connection: AsyncConnection, replacement: Replacement) -> Columns:
+async def _take(
+    connection: AsyncConnection, replacement: Replacement
+) -> statements.LockedPartition:
     tip = replacement.output.topic_id_partition
     await connection.execute(_LOCK_TOPIC, partition_key(tip).values)
     return await write_steps.take_partition(connection, tip, replacement.leader_epoch)

@@ -8,8 +8,7 @@ second finds the expired segments, oldest first.
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from operator import itemgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import build_filtered_leader_epoch_map
@@ -22,19 +21,17 @@ from aquifer_metadata.adapters.postgres.remote_log.retention_statements import (
     PLAN,
     SURVEY,
     UNFINISHED,
+    CandidateRow,
+    ExpiryRow,
+    PlanRow,
+    SurveyRow,
 )
-from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    METADATA_COLUMN_NAMES,
-    partition_key,
-    segment_from_row,
-)
+from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_from_row
 
 _EXPIRY_GROWTH: Final = 8
 """The scan stops at the first retained segment, so it starts with small pages and grows them."""
 
 _NO_OFFSET: Final = -1
-
-_Rows = Sequence[Sequence[Any]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,14 +62,14 @@ class _Survey:
     ended: bool = False
     chosen: _Candidates
 
-    def add_page(self, rows: _Rows, size: int) -> None:
+    def add_page(self, rows: Sequence[SurveyRow], size: int) -> None:
         """Consumes a page of at least `size` segments unless it is the last."""
-        share, segments, last_start, covered = rows[0][:4]
-        self.remote_bytes += share
-        self.after = _max_offset(self.after, last_start)
-        self.covered_until = _max_offset(self.covered_until, covered)
-        self.ended = segments < size
-        self.chosen.add(rows, 4)
+        totals = rows[0]
+        self.remote_bytes += totals.remote_bytes
+        self.after = _max_offset(self.after, totals.last_start)
+        self.covered_until = _max_offset(self.covered_until, totals.covered_until)
+        self.ended = totals.segments < size
+        self.chosen.add(rows)
 
     def parameters(self) -> dict[str, Any]:
         """Parameters of the next page."""
@@ -96,16 +93,16 @@ class _Expiry:
     ended: bool = False
     chosen: _Candidates
 
-    def add_page(self, rows: _Rows, size: int) -> None:
+    def add_page(self, rows: Sequence[ExpiryRow], size: int) -> None:
         """Consumes a page of at least `size` segments unless it is the last."""
-        moved_to, segments, last_start, covered, chosen, freed, stopped = rows[0][:7]
-        self.moved_to = _max_offset(self.moved_to, moved_to)
-        self.after = _max_offset(self.after, last_start)
-        self.covered_until = _max_offset(self.covered_until, covered)
-        self.chosen_until = _max_offset(self.chosen_until, chosen)
-        self.freed_bytes += freed
-        self.ended = stopped or segments < size
-        self.chosen.add(rows, 7)
+        totals = rows[0]
+        self.moved_to = _max_offset(self.moved_to, totals.moved_to)
+        self.after = _max_offset(self.after, totals.last_start)
+        self.covered_until = _max_offset(self.covered_until, totals.covered_until)
+        self.chosen_until = _max_offset(self.chosen_until, totals.chosen_until)
+        self.freed_bytes += totals.freed_bytes
+        self.ended = totals.stopped or totals.segments < size
+        self.chosen.add(rows)
 
     def parameters(self) -> dict[str, Any]:
         """Parameters of the next page."""
@@ -119,35 +116,38 @@ class _Expiry:
         }
 
 
+class _Ranked(NamedTuple):
+    """A candidate, its class, and the time of the last attempt if its deletion is unfinished."""
+
+    candidate_class: int
+    tried_ms: int
+    candidate: RetentionCandidate
+
+
 @dataclass(slots=True)
 class _Candidates:
     """The first candidates, ordered by class and then offset; unfinished deletions by last attempt."""
 
     tip: TopicIdPartition
     max_candidates: int
-    found: list[tuple[int, int, RetentionCandidate]] = field(default_factory=list)
+    found: list[_Ranked] = field(default_factory=list)
 
-    def add(self, rows: _Rows, at: int) -> None:
-        """Adds a page's candidates, given the column of their class. Pages must arrive in order."""
-        for row in rows:
-            if row[at]:
-                candidate = _candidate(self.tip, row[at:])
-                unfinished = row[at] == UNFINISHED
-                tried_ms = candidate.metadata.event_timestamp_ms if unfinished else 0
-                self.found.append((row[at], tried_ms, candidate))
-        self.found.sort(key=itemgetter(0, 1))
+    def add(self, rows: Sequence[SurveyRow | ExpiryRow | PlanRow]) -> None:
+        """Adds a page's candidates. Pages must arrive in order."""
+        self.found += (_ranked(self.tip, row.candidate) for row in rows if row.candidate)
+        self.found.sort(key=lambda ranked: (ranked.candidate_class, ranked.tried_ms))
         del self.found[self.max_candidates :]
 
     @property
     def candidates(self) -> tuple[RetentionCandidate, ...]:
-        return tuple(candidate for _, _, candidate in self.found)
+        return tuple(ranked.candidate for ranked in self.found)
 
     @property
     def last_class(self) -> int:
         """The last class still needed from later pages."""
-        if len(self.found) < self.max_candidates or self.found[-1][0] == UNFINISHED:
+        if len(self.found) < self.max_candidates or self.found[-1].candidate_class == UNFINISHED:
             return UNFINISHED
-        return self.found[-1][0] - 1
+        return self.found[-1].candidate_class - 1
 
 
 class RemoteLogRetention:
@@ -166,11 +166,11 @@ class RemoteLogRetention:
     ) -> RetentionPlan:
         """Returns the segments that retention would delete now; of a large backlog, only the first ones."""
         values = plan_values(tip, lineage, policy, now_ms, self._sizes)
-        rows = await self._database.read(lambda connection: PLAN.rows(connection, values))
-        remote_bytes, segments, moved_to = rows[0][:3]
+        rows = await self._database.fetch(PLAN, values)
+        remote_bytes, moved_to = rows[0].remote_bytes, rows[0].moved_to
         chosen = _Candidates(tip, self._sizes.candidates)
-        chosen.add(rows, 3)
-        if segments >= self._sizes.whole:
+        chosen.add(rows)
+        if rows[0].segments >= self._sizes.whole:
             chosen, remote_bytes, moved_to = await self._database.snapshot(
                 lambda connection: self._pages(connection, tip, values)
             )
@@ -190,15 +190,15 @@ class RemoteLogRetention:
         survey = _Survey(chosen=chosen)
         page = {**values, "page_size": self._sizes.page}
         while not survey.ended:
-            rows = await SURVEY.rows(connection, {**page, **survey.parameters()})
-            survey.add_page(rows, self._sizes.page)
+            surveyed = await SURVEY.rows(connection, {**page, **survey.parameters()})
+            survey.add_page(surveyed, self._sizes.page)
         # The total size is known only now.
         expiry = _Expiry(total_bytes=survey.remote_bytes, chosen=chosen)
         step = self._sizes.first_step
         while not expiry.ended:
             page = {**values, "page_size": step}
-            rows = await EXPIRY.rows(connection, {**page, **expiry.parameters()})
-            expiry.add_page(rows, step)
+            scanned = await EXPIRY.rows(connection, {**page, **expiry.parameters()})
+            expiry.add_page(scanned, step)
             step = min(self._sizes.page, step * _EXPIRY_GROWTH)
         return chosen, survey.remote_bytes, expiry.moved_to
 
@@ -207,11 +207,12 @@ def _max_offset(offset: int, other: int | None) -> int:
     return offset if other is None else max(offset, other)
 
 
-def _candidate(tip: TopicIdPartition, row: Sequence[Any]) -> RetentionCandidate:
-    columns = dict(zip(METADATA_COLUMN_NAMES, row[2:], strict=True))
-    return RetentionCandidate(
-        metadata=segment_from_row(tip, columns), reason=RetentionReason[row[1]]
+def _ranked(tip: TopicIdPartition, row: CandidateRow) -> _Ranked:
+    candidate = RetentionCandidate(
+        metadata=segment_from_row(tip, row.segment), reason=RetentionReason[row.reason]
     )
+    tried_ms = row.segment.event_timestamp_ms if row.candidate_class == UNFINISHED else 0
+    return _Ranked(row.candidate_class, tried_ms, candidate)
 
 
 def plan_values(

@@ -8,13 +8,14 @@ each use.
 Unlike the Python version, the SQL knows replaced segments, and leaves them until their `kept_until`.
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.ports import RetentionReason
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
-from aquifer_metadata.adapters.postgres.remote_log.rows import METADATA_COLUMNS
+from aquifer_metadata.adapters.postgres.engine.query import Query
+from aquifer_metadata.adapters.postgres.remote_log.rows import METADATA_COLUMNS, SegmentRow
 
 _STARTED = int(RemoteLogSegmentState.COPY_SEGMENT_STARTED)
 _FINISHED = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
@@ -206,46 +207,112 @@ _EXPIRED = f"""SELECT segment_id, {_EXPIRED_CLASS} AS class, 0::bigint AS tried_
   FROM expiry, unnest(ids, reasons) WITH ORDINALITY AS c (segment_id, reason, number)"""
 
 
+class CandidateRow(NamedTuple):
+    """A segment that retention would delete.
+
+    Attributes:
+        candidate_class: Candidates of a lower class are selected first.
+        reason: The name of a `RetentionReason`.
+    """
+
+    candidate_class: int
+    reason: str
+    segment: SegmentRow
+
+
+class SurveyRow(NamedTuple):
+    """The totals of a page, which every row repeats, and one candidate if there is any.
+
+    Attributes:
+        last_start: The highest start offset in the page.
+        covered_until: The highest end offset of the segments that fit the leader's epochs.
+    """
+
+    remote_bytes: int
+    segments: int
+    last_start: int | None
+    covered_until: int | None
+    candidate: CandidateRow | None
+
+
+class ExpiryRow(NamedTuple):
+    """As `SurveyRow`, for a page of the scan for expired segments.
+
+    Attributes:
+        moved_to: The log start offset after the page's expired segments.
+        chosen_until: The highest end offset of the segments that the scan has considered.
+        freed_bytes: By how much the deletion of those segments would shrink the log.
+        stopped: The page has a segment that is retained, so the scan ends.
+    """
+
+    moved_to: int | None
+    segments: int
+    last_start: int | None
+    covered_until: int | None
+    chosen_until: int | None
+    freed_bytes: int
+    stopped: bool
+    candidate: CandidateRow | None
+
+
+class PlanRow(NamedTuple):
+    """As `SurveyRow` and `ExpiryRow`, for a whole partition."""
+
+    remote_bytes: int
+    segments: int
+    moved_to: int | None
+    candidate: CandidateRow | None
+
+
 def _statement(parts: tuple[str, ...], results: str, source: str, chosen: str) -> DriverStatement:
     """Joins `results` from the single row of `source` to each selected segment, in candidate order."""
     return DriverStatement(f"""
 WITH {", ".join((_QUESTION, *parts))},
 chosen AS MATERIALIZED ({chosen} ORDER BY class, tried_ms, number LIMIT %(max_candidates)s)
-SELECT {results}, c.class, c.reason, {METADATA_COLUMNS}
+SELECT {results}, c.class AS candidate_class, c.reason, {METADATA_COLUMNS}
 FROM {source} LEFT JOIN chosen c ON true LEFT JOIN remote_log_segment s ON s.segment_id = c.segment_id
 ORDER BY c.class, c.tried_ms, c.number
 """)
 
 
-SURVEY: Final = _statement(
-    (_JUDGED.format(how="NOT MATERIALIZED"), _SURVEY),
-    "t.remote_bytes, t.segments, t.last_start, t.covered_until",
-    "survey t",
-    _OTHERS,
+SURVEY: Final = Query(
+    SurveyRow,
+    _statement(
+        (_JUDGED.format(how="NOT MATERIALIZED"), _SURVEY),
+        "t.remote_bytes, t.segments, t.last_start, t.covered_until",
+        "survey t",
+        _OTHERS,
+    ),
 )
 """The size of a page of segments, and its deletions that do not depend on the log's size."""
 
-EXPIRY: Final = _statement(
-    (
-        _JUDGED.format(how="NOT MATERIALIZED"),
-        _EXCESS.format(total="coalesce(%(total_bytes)s::numeric, 0)"),
-        _EXPIRY,
+EXPIRY: Final = Query(
+    ExpiryRow,
+    _statement(
+        (
+            _JUDGED.format(how="NOT MATERIALIZED"),
+            _EXCESS.format(total="coalesce(%(total_bytes)s::numeric, 0)"),
+            _EXPIRY,
+        ),
+        "t.moved_to, t.segments, t.last_start, t.covered_until, t.chosen_until, t.freed_bytes, t.stopped",
+        "expiry t",
+        _EXPIRED,
     ),
-    "t.moved_to, t.segments, t.last_start, t.covered_until, t.chosen_until, t.freed_bytes, t.stopped",
-    "expiry t",
-    _EXPIRED,
 )
 """The segments of a page that expire by time, size or log start, given the log's `total_bytes`."""
 
-PLAN: Final = _statement(
-    (
-        _JUDGED.format(how="MATERIALIZED"),
-        _SURVEY,
-        _EXCESS.format(total="(SELECT remote_bytes FROM survey)"),
-        _EXPIRY,
+PLAN: Final = Query(
+    PlanRow,
+    _statement(
+        (
+            _JUDGED.format(how="MATERIALIZED"),
+            _SURVEY,
+            _EXCESS.format(total="(SELECT remote_bytes FROM survey)"),
+            _EXPIRY,
+        ),
+        "t.remote_bytes, t.segments, x.moved_to",
+        "survey t, expiry x",
+        f"{_OTHERS} UNION ALL {_EXPIRED}",
     ),
-    "t.remote_bytes, t.segments, x.moved_to",
-    "survey t, expiry x",
-    f"{_OTHERS} UNION ALL {_EXPIRED}",
 )
 """`SURVEY` and `EXPIRY` in one statement, for a partition that fits in one page."""

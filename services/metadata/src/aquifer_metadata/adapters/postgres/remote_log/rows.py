@@ -2,33 +2,63 @@
 
 import json
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata, SegmentRewrite
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import RowMapping
-
-METADATA_COLUMNS = """
-s.segment_id, s.start_offset, s.end_offset, s.broker_id, s.max_timestamp_ms, s.event_timestamp_ms,
-s.segment_size_bytes, s.state, s.leader_epochs, s.leader_epoch_offsets, s.custom_metadata,
-s.txn_index_empty, s.rewrite
-"""
-"""The columns that `segment_from_row` needs, from a segment table aliased `s`."""
-
-METADATA_COLUMN_NAMES = tuple(
-    name.strip().removeprefix("s.") for name in METADATA_COLUMNS.split(",")
-)
-"""The names of those columns in a result row."""
-
-SEGMENT_COLUMNS = f"s.topic_id, s.partition, {METADATA_COLUMNS}"
-"""Includes the partition, for queries across partitions."""
 
 
-type Columns = Mapping[str, Any] | RowMapping
-"""A row by column names."""
+class SegmentRow(NamedTuple):
+    """The columns of `remote_log_segment` that make a segment's metadata."""
+
+    segment_id: uuid.UUID
+    start_offset: int
+    end_offset: int
+    broker_id: int
+    max_timestamp_ms: int
+    event_timestamp_ms: int
+    segment_size_bytes: int
+    state: int
+    leader_epochs: Sequence[int]
+    leader_epoch_offsets: Sequence[int]
+    custom_metadata: bytes | None
+    txn_index_empty: bool
+    rewrite: Mapping[str, Any] | None
+
+
+METADATA_COLUMNS: Final = ", ".join(f"s.{name}" for name in SegmentRow._fields)
+"""Selects a `SegmentRow` from a segment table aliased `s`."""
+
+
+class PlacedSegmentRow(NamedTuple):
+    """A segment and its partition, for queries across partitions."""
+
+    topic_id: uuid.UUID
+    partition: int
+    segment: SegmentRow
+
+
+SEGMENT_COLUMNS: Final = f"s.topic_id, s.partition, {METADATA_COLUMNS}"
+"""Selects a `PlacedSegmentRow` from a segment table aliased `s`."""
+
+
+class SegmentEventRow(NamedTuple):
+    """An entry of a segment's history.
+
+    Attributes:
+        segment: The segment's last row as JSON, which has the fields that no event changes. It is
+            None once the segment has been purged with its partition.
+    """
+
+    segment_id: uuid.UUID
+    to_state: int
+    broker_id: int
+    event_timestamp_ms: int
+    custom_metadata: bytes | None
+    segment: Mapping[str, Any] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,33 +113,48 @@ def changing_values(metadata: RemoteLogSegmentMetadata) -> dict[str, Any]:
     }
 
 
-def segment_from_row(tip: TopicIdPartition, row: Columns) -> RemoteLogSegmentMetadata:
+def segment_from_row(tip: TopicIdPartition, row: SegmentRow) -> RemoteLogSegmentMetadata:
     """Converts a segment's row. The caller supplies the partition, since the row lacks the topic name."""
-    # The history has rows from before there were rewrites.
-    custom_metadata, rewrite = row["custom_metadata"], row.get("rewrite")
+    custom_metadata, rewrite = row.custom_metadata, row.rewrite
     return RemoteLogSegmentMetadata(
-        segment_id=RemoteLogSegmentId(tip, KafkaUuid(row["segment_id"].bytes)),
-        start_offset=row["start_offset"],
-        end_offset=row["end_offset"],
-        broker_id=row["broker_id"],
-        max_timestamp_ms=row["max_timestamp_ms"],
-        event_timestamp_ms=row["event_timestamp_ms"],
-        segment_size_bytes=row["segment_size_bytes"],
-        segment_leader_epochs=dict(
-            zip(row["leader_epochs"], row["leader_epoch_offsets"], strict=True)
-        ),
-        state=RemoteLogSegmentState(row["state"]),
+        segment_id=RemoteLogSegmentId(tip, KafkaUuid(row.segment_id.bytes)),
+        start_offset=row.start_offset,
+        end_offset=row.end_offset,
+        broker_id=row.broker_id,
+        max_timestamp_ms=row.max_timestamp_ms,
+        event_timestamp_ms=row.event_timestamp_ms,
+        segment_size_bytes=row.segment_size_bytes,
+        segment_leader_epochs=dict(zip(row.leader_epochs, row.leader_epoch_offsets, strict=True)),
+        state=RemoteLogSegmentState(row.state),
         custom_metadata=None if custom_metadata is None else bytes(custom_metadata),
-        txn_index_empty=row["txn_index_empty"],
+        txn_index_empty=row.txn_index_empty,
         rewrite=None if rewrite is None else SegmentRewrite(**rewrite),
     )
 
 
-def segment_at_event(tip: TopicIdPartition, event: Columns) -> RemoteLogSegmentMetadata:
-    """Returns a segment as it was after a history event, whose `segment` column has the segment's row as JSON."""
-    changed = {name: event[name] for name in ("broker_id", "event_timestamp_ms", "custom_metadata")}
-    changed |= {"segment_id": uuid.UUID(event["segment"]["segment_id"]), "state": event["to_state"]}
-    return segment_from_row(tip, event["segment"] | changed)
+def segment_at_event(
+    tip: TopicIdPartition, event: SegmentEventRow
+) -> RemoteLogSegmentMetadata | None:
+    """Returns a segment as it was after an event, or None if it has been purged."""
+    if (stored := event.segment) is None:
+        return None
+    row = SegmentRow(
+        segment_id=event.segment_id,
+        start_offset=stored["start_offset"],
+        end_offset=stored["end_offset"],
+        broker_id=event.broker_id,
+        max_timestamp_ms=stored["max_timestamp_ms"],
+        event_timestamp_ms=event.event_timestamp_ms,
+        segment_size_bytes=stored["segment_size_bytes"],
+        state=event.to_state,
+        leader_epochs=stored["leader_epochs"],
+        leader_epoch_offsets=stored["leader_epoch_offsets"],
+        custom_metadata=event.custom_metadata,
+        txn_index_empty=stored["txn_index_empty"],
+        # The history has rows from before there were rewrites.
+        rewrite=stored.get("rewrite"),
+    )
+    return segment_from_row(tip, row)
 
 
 def _rewrite_json(rewrite: SegmentRewrite) -> str:

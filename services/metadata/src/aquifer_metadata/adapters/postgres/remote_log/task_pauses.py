@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import AsyncIterator, Collection
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.bounds.services import PAUSE_OVERHEAD_BYTES, TASK_PAUSES
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause, check_new_pauses
@@ -12,7 +12,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
+from aquifer_metadata.adapters.postgres.engine.query import Query
 
 _WHOLE: Final = -1
 _NO_ID: Final = uuid.UUID(bytes=KafkaUuid.ZERO.raw)
@@ -41,11 +41,24 @@ DELETE FROM task_pause p WHERE (p.topic, p.topic_id, p.partition) IN (
   ORDER BY l.topic, l.topic_id, l.partition FOR UPDATE OF l)
 """)
 
-_PAGE: Final = text("""
-SELECT topic, topic_id, partition, since_ms, paused_by, reason FROM task_pause
-WHERE (topic, topic_id, partition) > (:topic, :topic_id, :partition)
-ORDER BY topic, topic_id, partition LIMIT :page_size
-""")
+
+class _PauseRow(NamedTuple):
+    topic: str
+    topic_id: uuid.UUID
+    partition: int
+    since_ms: int
+    paused_by: str
+    reason: str
+
+
+_PAGE: Final = Query(
+    _PauseRow,
+    text("""
+    SELECT topic, topic_id, partition, since_ms, paused_by, reason FROM task_pause
+    WHERE (topic, topic_id, partition) > (:topic, :topic_id, :partition)
+    ORDER BY topic, topic_id, partition LIMIT :page_size
+    """),
+)
 
 
 class SqlTaskPauses:
@@ -68,12 +81,13 @@ class SqlTaskPauses:
         """Yields all pauses, reading one page at a time."""
         after: dict[str, Any] = {"topic": "", "topic_id": _NO_ID, "partition": _WHOLE}
         while True:
-            page = await self._database.mappings(_PAGE, after | {"page_size": self._page_size})
+            page = await self._database.fetch(_PAGE, after | {"page_size": self._page_size})
             for row in page:
                 yield _pause(row)
             if len(page) < self._page_size:
                 return
-            after = {key: page[-1][key] for key in after}
+            last = page[-1]
+            after = {"topic": last.topic, "topic_id": last.topic_id, "partition": last.partition}
 
     async def _change(
         self, statement: Any, targets: Collection[PauseTarget], fields: dict[str, Any]
@@ -102,10 +116,10 @@ def _key(target: PauseTarget) -> tuple[str, uuid.UUID, int]:
     return target.topic, uuid.UUID(bytes=target.topic_id.raw), target.partition
 
 
-def _pause(row: Columns) -> TaskPause:
-    target: PauseTarget = row["topic"]
-    if row["partition"] != _WHOLE:
-        target = TopicIdPartition(KafkaUuid(row["topic_id"].bytes), row["topic"], row["partition"])
+def _pause(row: _PauseRow) -> TaskPause:
+    target: PauseTarget = row.topic
+    if row.partition != _WHOLE:
+        target = TopicIdPartition(KafkaUuid(row.topic_id.bytes), row.topic, row.partition)
     return TaskPause(
-        target=target, since_ms=row["since_ms"], paused_by=row["paused_by"], reason=row["reason"]
+        target=target, since_ms=row.since_ms, paused_by=row.paused_by, reason=row.reason
     )

@@ -1,18 +1,46 @@
 """SQL of segment writes; related changes share a statement to save round trips."""
 
+import uuid
+from typing import NamedTuple
+
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import text
 
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
-from aquifer_metadata.adapters.postgres.remote_log.rows import SEGMENT_COLUMNS
+from aquifer_metadata.adapters.postgres.remote_log.rows import (
+    METADATA_COLUMNS,
+    SEGMENT_COLUMNS,
+    PlacedSegmentRow,
+    SegmentRow,
+)
 
-TAKE_PARTITION = text("""
-INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version)
-VALUES (:topic_id, :partition, :topic, :leader_epoch, 1)
-ON CONFLICT (topic_id, partition) DO UPDATE
-SET version = p.version + 1, highest_leader_epoch = greatest(p.highest_leader_epoch, excluded.highest_leader_epoch)
-RETURNING p.version, p.delete_state, p.highest_leader_epoch, p.earliest_log_offset, p.generation
-""")
+
+class LockedPartition(NamedTuple):
+    """A partition's row, which the transaction has locked.
+
+    Attributes:
+        version: The version of the transaction's change.
+        generation: The highest generation that a rewrite of its segments has been given.
+    """
+
+    version: int
+    delete_state: int | None
+    highest_leader_epoch: int
+    earliest_log_offset: int | None
+    generation: int
+
+
+TAKE_PARTITION = Query(
+    LockedPartition,
+    text("""
+    INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leader_epoch, version)
+    VALUES (:topic_id, :partition, :topic, :leader_epoch, 1)
+    ON CONFLICT (topic_id, partition) DO UPDATE
+    SET version = p.version + 1, highest_leader_epoch = greatest(p.highest_leader_epoch, excluded.highest_leader_epoch)
+    RETURNING p.version, p.delete_state, p.highest_leader_epoch, p.earliest_log_offset, p.generation
+    """),
+)
 
 ADD = text("""
 WITH added AS (
@@ -53,14 +81,25 @@ logged AS (
 SELECT count(*) FROM added
 """)
 
-FIND = text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE s.segment_id = :segment_id")
+FIND = Query(
+    PlacedSegmentRow,
+    text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE s.segment_id = :segment_id"),
+)
 
-OVERLAPPING = text(f"""
-SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s
-WHERE s.topic_id = :topic_id AND s.partition = :partition AND s.state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
-  AND s.start_offset <= :end_offset AND s.end_offset >= :start_offset AND s.segment_id <> :segment_id
-ORDER BY s.start_offset, s.segment_id
-""")
+OVERLAPPING = Query(
+    SegmentRow,
+    text(f"""
+    SELECT {METADATA_COLUMNS}
+    FROM remote_log_segment s
+    WHERE s.topic_id = :topic_id
+      AND s.partition = :partition
+      AND s.state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}
+      AND s.start_offset <= :end_offset
+      AND s.end_offset >= :start_offset
+      AND s.segment_id <> :segment_id
+    ORDER BY s.start_offset, s.segment_id
+    """),
+)
 
 _OWN = "topic_id = :topic_id AND partition = :partition"
 _CHOSEN = "segment_id = ANY (CAST(:segment_ids AS uuid[]))"
@@ -94,7 +133,9 @@ def _logged(gone_segment: str) -> str:
     """
 
 
-FIND_ALL = text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE {_CHOSEN}")
+FIND_ALL = Query(
+    PlacedSegmentRow, text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE {_CHOSEN}")
+)
 
 START_DELETIONS = text(f"""
 WITH started AS (
@@ -113,10 +154,22 @@ epochs AS (DELETE FROM remote_log_segment_epoch WHERE {_EPOCH_ROWS}),
 {_logged("to_jsonb(s) - 'custom_metadata'")}
 """)
 
-LAST_EVENT = text("""
-SELECT topic_id, partition, to_state FROM remote_log_segment_event
-WHERE segment_id = :segment_id ORDER BY sequence DESC LIMIT 1
-""")
+
+class LastEventRow(NamedTuple):
+    """The partition of a segment, and the state that its last event has led to."""
+
+    topic_id: uuid.UUID
+    partition: int
+    to_state: int
+
+
+LAST_EVENT = Query(
+    LastEventRow,
+    text("""
+    SELECT topic_id, partition, to_state FROM remote_log_segment_event
+    WHERE segment_id = :segment_id ORDER BY sequence DESC LIMIT 1
+    """),
+)
 
 UPDATE = text("""
 WITH updated AS (

@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.remote_log import references
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    Columns,
+    PlacedSegmentRow,
     partition_key,
     segment_from_row,
     segment_uuid,
@@ -27,14 +27,14 @@ _NO_EPOCH = -1
 
 async def take_partition(
     connection: AsyncConnection, tip: TopicIdPartition, leader_epoch: int | None
-) -> Columns:
+) -> statements.LockedPartition:
     """Locks the partition's row, fences older leaders, and returns the row with the version of this change."""
     values = partition_key(tip).values | {
         "topic": tip.topic,
         "leader_epoch": _NO_EPOCH if leader_epoch is None else leader_epoch,
     }
-    row = (await connection.execute(statements.TAKE_PARTITION, values)).mappings().one()
-    lifecycle.check_leader_epoch(tip, leader_epoch, row["highest_leader_epoch"])
+    [row] = await statements.TAKE_PARTITION.rows(connection, values)
+    lifecycle.check_leader_epoch(tip, leader_epoch, row.highest_leader_epoch)
     return row
 
 
@@ -62,24 +62,26 @@ async def find_segment(
 ) -> RemoteLogSegmentMetadata | None:
     """Returns a segment's metadata; None if it is missing or belongs to another partition."""
     values = {"segment_id": segment_uuid(segment_id)}
-    row = (await connection.execute(statements.FIND, values)).mappings().one_or_none()
+    row = await statements.FIND.one_or_none(connection, values)
     if row is None or tip_of(row, segment_id.topic_id_partition) is None:
         return None
-    return segment_from_row(segment_id.topic_id_partition, row)
+    return segment_from_row(segment_id.topic_id_partition, row.segment)
 
 
-def tip_of(row: Columns, tip: TopicIdPartition) -> TopicIdPartition | None:
+def tip_of(
+    row: PlacedSegmentRow | statements.LastEventRow, tip: TopicIdPartition
+) -> TopicIdPartition | None:
     """Returns `tip` if the row belongs to that partition, otherwise None."""
     key = partition_key(tip)
-    return tip if (row["topic_id"], row["partition"]) == (key.topic_id, key.partition) else None
+    return tip if (row.topic_id, row.partition) == (key.topic_id, key.partition) else None
 
 
 async def find_overlapping(
     connection: AsyncConnection, segment: RemoteLogSegmentMetadata
 ) -> list[RemoteLogSegmentMetadata]:
     """The other finished segments that share an offset with this one."""
-    rows = await connection.execute(statements.OVERLAPPING, segment_values(segment))
-    return [segment_from_row(segment.topic_id_partition, row) for row in rows.mappings()]
+    rows = await statements.OVERLAPPING.rows(connection, segment_values(segment))
+    return [segment_from_row(segment.topic_id_partition, row) for row in rows]
 
 
 async def retire_replaced(
@@ -106,7 +108,7 @@ async def retire_replaced(
             event_timestamp_ms=origin["now_ms"],
             broker_id=REPLACED_BROKER_ID,
         )
-        version = (await take_partition(connection, segment.topic_id_partition, None))["version"]
+        version = (await take_partition(connection, segment.topic_id_partition, None)).version
         await apply_deletion_step(connection, replaced, step, origin, version, keep_ms=keep_ms)
 
 

@@ -23,8 +23,8 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.remote_log import bulk_deletion, fast_writes, write_steps
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    Columns,
     PartitionKey,
+    PlacedSegmentRow,
     partition_key,
     segment_from_row,
     segment_uuid,
@@ -71,9 +71,7 @@ class RemoteLogWrites:
         async def work(connection: AsyncConnection) -> bool:
             partition = await write_steps.take_partition(connection, tip, leader_epoch)
             lifecycle.check_partition_accepts_segments(tip, _delete_state(partition))
-            added = await connection.scalar(
-                statements.ADD, values | {"version": partition["version"]}
-            )
+            added = await connection.scalar(statements.ADD, values | {"version": partition.version})
             if not added:
                 await _check_known(connection, metadata)
             return bool(added)
@@ -113,7 +111,7 @@ class RemoteLogWrites:
             values = (
                 segment_values(after)
                 | origin
-                | {"from_state": int(before.state), "version": partition["version"]}
+                | {"from_state": int(before.state), "version": partition.version}
             )
             await write_steps.apply_update(connection, before.state, after.state, values)
             if before.state is _State.COPY_SEGMENT_STARTED:
@@ -163,7 +161,7 @@ class RemoteLogWrites:
             if before is None:
                 await _check_may_be_marked(connection, metadata, values)
             await connection.execute(
-                statements.MOVE_DELETION, values | {"version": partition["version"]}
+                statements.MOVE_DELETION, values | {"version": partition.version}
             )
             return True
 
@@ -181,12 +179,12 @@ class RemoteLogWrites:
 
         async def work(connection: AsyncConnection) -> bool:
             partition = await write_steps.take_partition(connection, tip, leader_epoch)
-            current = partition["earliest_log_offset"]
+            current = partition.earliest_log_offset
             forgotten = _delete_state(partition) is _FORGOTTEN
             if forgotten or not moves_log_start(current, offset, replaces):
                 return False
             await connection.execute(
-                statements.MOVE_EARLIEST, values | {"version": partition["version"]}
+                statements.MOVE_EARLIEST, values | {"version": partition.version}
             )
             if self._on_log_start is not None:
                 await self._on_log_start(connection, tip, current)
@@ -239,7 +237,7 @@ class RemoteLogWrites:
 
 
 async def _deletion_before(
-    connection: AsyncConnection, partition: Columns, values: Mapping[str, Any]
+    connection: AsyncConnection, partition: statements.LockedPartition, values: Mapping[str, Any]
 ) -> RemotePartitionDeleteState | None:
     """Returns the state of a partition's deletion.
 
@@ -270,33 +268,31 @@ async def _check_may_be_marked(
 async def _check_known(connection: AsyncConnection, added: RemoteLogSegmentMetadata) -> None:
     """Accepts a retry; rejects any other reuse of an id."""
     values = {"segment_id": segment_uuid(added.segment_id)}
-    row = (await connection.execute(statements.FIND, values)).mappings().one_or_none()
+    row = await statements.FIND.one_or_none(connection, values)
     if row is not None:
         tip = added.topic_id_partition
         lifecycle.check_same_segment(
-            segment_from_row(write_steps.tip_of(row, tip) or _foreign(row), row), added
+            segment_from_row(write_steps.tip_of(row, tip) or _foreign(row), row.segment), added
         )
         return
-    last = (await connection.execute(statements.LAST_EVENT, values)).mappings().one()
-    lifecycle.check_transition(
-        added.segment_id, RemoteLogSegmentState(last["to_state"]), added.state
-    )
+    [last] = await statements.LAST_EVENT.rows(connection, values)
+    lifecycle.check_transition(added.segment_id, RemoteLogSegmentState(last.to_state), added.state)
 
 
 async def _last_state(
     connection: AsyncConnection, segment_id: RemoteLogSegmentId, tip: TopicIdPartition
 ) -> RemoteLogSegmentState | None:
     values = {"segment_id": segment_uuid(segment_id)}
-    row = (await connection.execute(statements.LAST_EVENT, values)).mappings().one_or_none()
+    row = await statements.LAST_EVENT.one_or_none(connection, values)
     if row is None or write_steps.tip_of(row, tip) is None:
         return None
-    return RemoteLogSegmentState(row["to_state"])
+    return RemoteLogSegmentState(row.to_state)
 
 
-def _foreign(row: Columns) -> TopicIdPartition:
-    return TopicIdPartition(KafkaUuid(row["topic_id"].bytes), "", row["partition"])
+def _foreign(row: PlacedSegmentRow) -> TopicIdPartition:
+    return TopicIdPartition(KafkaUuid(row.topic_id.bytes), "", row.partition)
 
 
-def _delete_state(row: Columns) -> RemotePartitionDeleteState | None:
-    state = row["delete_state"]
+def _delete_state(row: statements.LockedPartition) -> RemotePartitionDeleteState | None:
+    state = row.delete_state
     return None if state is None else RemotePartitionDeleteState(state)

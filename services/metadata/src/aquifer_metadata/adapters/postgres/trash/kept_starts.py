@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from aquifer.metadata.v1.trash_service_pb2 import KeptRecords, MissingOffsets
 from aquifer_core.ids import TopicIdPartition
@@ -10,11 +10,12 @@ from aquifer_core.ports import Clock
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.convert import tip_to_pb
-from sqlalchemy import Row, text
+from sqlalchemy import text
 
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.remote_log import fates
 from aquifer_metadata.domain.kept_start import KeptStart
 from aquifer_metadata.domain.trash import DeletedSegment, TrashPolicy, keep_ms
@@ -35,6 +36,24 @@ def uncompacted_for_ms(configs: str, segments: str) -> str:
     return f"""CASE WHEN {configs} ->> 'cleanup.policy' LIKE '%compact%' THEN (
     SELECT greatest(0, {DATABASE_NOW_MS} - min(created_at_ms)) FROM remote_log_segment x
     WHERE {segments} AND coalesce((rewrite ->> 'compacted_below')::bigint, 0) <= end_offset) ELSE 0 END"""
+
+
+class _KeptRow(NamedTuple):
+    """A partition's fate, and what is still in place of its segments.
+
+    Attributes:
+        stored_offset: The first offset of the segments that have not left for the trash.
+        deleting_offset: The first offset of those whose deletion has started.
+        tiered_offset: The offset after the last one that was copied.
+        size_bytes: An estimate of the part of the finished segments that is below the log start.
+    """
+
+    fate: fates.FateRow
+    stored_offset: int | None
+    deleting_offset: int | None
+    tiered_offset: int
+    size_bytes: int
+    uncompacted_for_ms: int
 
 
 _LIST: Final = f"""
@@ -64,9 +83,9 @@ FROM (
   ORDER BY topic_id, partition LIMIT {_PAGE}) p
 ORDER BY topic_id, partition
 """
-_LIST_ALL: Final = text(_LIST.replace("{chosen}", "delete_state IS NULL"))
+_LIST_ALL: Final = Query(_KeptRow, text(_LIST.replace("{chosen}", "delete_state IS NULL")))
 _NAMED: Final = "topic = :name UNION SELECT topic_id, partition FROM kept_start WHERE topic = :name"
-_LIST_NAMED: Final = text(_LIST.replace("{chosen}", _NAMED))
+_LIST_NAMED: Final = Query(_KeptRow, text(_LIST.replace("{chosen}", _NAMED)))
 
 
 class SqlKeptStarts:
@@ -88,7 +107,7 @@ class SqlKeptStarts:
     async def raise_to(self, offsets: Mapping[TopicIdPartition, int]) -> None:
         wanted = {fates.key_of(partition): offset for partition, offset in offsets.items()}
 
-        def raised(key: fates.Key, row: Row[Any]) -> KeptStart:
+        def raised(key: fates.Key, row: fates.FateRow) -> KeptStart:
             kept = self._fates.current(row)
             return kept.raised_to(min(wanted[key], kept.known_log_start))
 
@@ -96,43 +115,44 @@ class SqlKeptStarts:
 
     async def kept_records(self, name: str) -> AsyncIterator[Sequence[KeptRecords]]:
         values = {"name": name, "topic_id": uuid.UUID(int=0), "partition": -1}
-        while rows := await self._database.rows(_LIST_NAMED if name else _LIST_ALL, values):
+        while rows := await self._database.fetch(_LIST_NAMED if name else _LIST_ALL, values):
             listed = map(self._records, rows)
             if page := [records for records in listed if name or _are_in_place(records)]:
                 yield page
             if len(rows) < _PAGE:
                 return
-            values |= {"topic_id": rows[-1].topic_id, "partition": rows[-1].partition}
+            values |= {"topic_id": rows[-1].fate.topic_id, "partition": rows[-1].fate.partition}
 
-    def _records(self, row: Row[Any]) -> KeptRecords:
-        kept = self._fates.current(row)
-        start = kept.known_log_start if fates.is_being_confirmed(row) else row.confirmed_offset
-        owed_ms = kept.owed_ms(row.now_ms, 0, kept.known_log_start)
+    def _records(self, row: _KeptRow) -> KeptRecords:
+        fate = row.fate
+        kept = self._fates.current(fate)
+        start = kept.known_log_start if fates.is_being_confirmed(fate) else fate.confirmed_offset
+        owed_ms = kept.owed_ms(fate.now_ms, 0, kept.known_log_start)
         # The leader's log start may be ahead, so without a step these are the terms of a deletion now.
         segment = DeletedSegment(
-            topic=row.topic,
-            configs=row.configs,
+            topic=fate.topic,
+            configs=fate.configs,
             uncompacted_for_ms=row.uncompacted_for_ms,
             owed_ms=owed_ms,
             is_below_start=bool(kept.steps),
         )
         most_ms = keep_ms(segment, self._policy.rules())
-        until_ms = min([row.now_ms + most_ms, *(step.until_ms for step in kept.steps[:1])])
+        until_ms = min([fate.now_ms + most_ms, *(step.until_ms for step in kept.steps[:1])])
         # The segments of a deleted partition leave whole, so it keeps nothing in place.
-        has_trash = row.is_tiered and (kept.steps or self._fates.grace_ms(row))
-        where = TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition)
-        final = kept.final_ranges(self._fates.earlier_ms(row))
+        has_trash = fate.is_tiered and (kept.steps or self._fates.grace_ms(fate))
+        where = TopicIdPartition(from_uuid(fate.topic_id), fate.topic, fate.partition)
+        final = kept.final_ranges(self._fates.earlier_ms(fate))
         return KeptRecords(
             partition=tip_to_pb(where),
             kept_start_offset=kept.offset,
             log_start_offset=max(start, kept.offset),
             # Compaction may end the grace period early.
-            owed_offset=kept.owed_offset(row.now_ms) if most_ms == owed_ms else None,
+            owed_offset=kept.owed_offset(fate.now_ms) if most_ms == owed_ms else None,
             stored_offset=row.stored_offset,
-            tiered_offset=row.tiered_offset if row.is_tiered else max(start, kept.offset),
+            tiered_offset=row.tiered_offset if fate.is_tiered else max(start, kept.offset),
             size_bytes=row.size_bytes,
-            first_deleted_ms=kept.steps[0].first_ms if kept.steps else row.now_ms,
-            last_deleted_ms=max((step.last_ms for step in kept.steps), default=row.now_ms),
+            first_deleted_ms=kept.steps[0].first_ms if kept.steps else fate.now_ms,
+            last_deleted_ms=max((step.last_ms for step in kept.steps), default=fate.now_ms),
             kept_until_ms=until_ms if has_trash else 0,
             deleting_offset=row.deleting_offset,
             final=(MissingOffsets(start_offset=each.start, end_offset=each.stop) for each in final),

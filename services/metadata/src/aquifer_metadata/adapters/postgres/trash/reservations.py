@@ -140,7 +140,7 @@ class SqlReservations:
         source_id = to_uuid(KafkaUuid.parse(asked.source_topic_id))
         values = {"name": name, "source": source_id, "topic_id": to_uuid(KafkaUuid.random())}
         if cluster_id := await connection.scalar(_KAFKA_CLUSTER, values):
-            served = await connection.execute(KAFKA_TOPICS, {"cluster_id": cluster_id})
+            served = await KAFKA_TOPICS.rows(connection, {"cluster_id": cluster_id})
             _refuse_taken(next((row.name for row in served if row.name == name), None))
             topic_id = await connection.scalar(_FOR_KAFKA, values | {"cluster_id": cluster_id})
         else:

@@ -5,7 +5,7 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import asdict
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import structlog
 from aquifer.metadata.v1 import trash_service_pb2 as pb
@@ -15,7 +15,7 @@ from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import Row, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
@@ -32,6 +32,7 @@ from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.hosted_topics import IS_HIDDEN
 from aquifer_metadata.adapters.postgres.recovery.state import (
     check_not_recovering,
@@ -39,7 +40,12 @@ from aquifer_metadata.adapters.postgres.recovery.state import (
     save_state,
 )
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
-from aquifer_metadata.adapters.postgres.remote_log.fates import FATE_COLUMNS, FATE_JOINS, Fates
+from aquifer_metadata.adapters.postgres.remote_log.fates import (
+    FATE_COLUMNS,
+    FATE_JOINS,
+    FateRow,
+    Fates,
+)
 from aquifer_metadata.adapters.postgres.remote_log.rows import segment_uuid
 from aquifer_metadata.adapters.postgres.trash import restoring
 from aquifer_metadata.adapters.postgres.trash.kept_starts import uncompacted_for_ms
@@ -53,28 +59,56 @@ logger = structlog.get_logger(__name__)
 _PAGE: Final = 500
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _OWN: Final = "x.topic_id = q.topic_id AND x.partition = q.partition"
-_SEGMENTS: Final = text(f"""
-SELECT c.cluster_id, {FATE_COLUMNS}, e.reason, g.start_offset AS first_offset, g.end_offset,
-  coalesce({IS_FAILED_COPY}, false) AS is_failed_copy,
-  t.topic_id IS NULL
-    AND p.delete_state IS NOT NULL
-    AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = q.topic_id)
-    AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = q.topic_id) AS is_released,
-  {uncompacted_for_ms("t.configs", f"{_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)")}
-    AS uncompacted_for_ms
-FROM cluster c
-CROSS JOIN unnest(
-    CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:segment_ids AS uuid[]))
-  WITH ORDINALITY AS q (topic_id, partition, segment_id, place)
-{FATE_JOINS}
-LEFT JOIN remote_log_segment g ON g.segment_id = q.segment_id
-LEFT JOIN LATERAL (
-  SELECT reason, from_state
-  FROM remote_log_segment_event
-  WHERE segment_id = q.segment_id AND to_state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d}
-  ORDER BY sequence LIMIT 1) e ON true
-ORDER BY place
-""")
+
+
+class _SegmentOffsets(NamedTuple):
+    first_offset: int
+    end_offset: int
+
+
+class _DisposalRow(NamedTuple):
+    """What decides how long the trash keeps a deleted segment.
+
+    Attributes:
+        reason: The reason of the event that has started the deletion, if there is one.
+        offsets: None if the database does not have the segment.
+        is_released: The segment's topic is deleted and no longer in the trash.
+    """
+
+    cluster_id: str
+    fate: FateRow
+    reason: str | None
+    offsets: _SegmentOffsets | None
+    is_failed_copy: bool
+    is_released: bool
+    uncompacted_for_ms: int
+
+
+_SEGMENTS: Final = Query(
+    _DisposalRow,
+    text(f"""
+    SELECT c.cluster_id, {FATE_COLUMNS}, e.reason, g.start_offset AS first_offset, g.end_offset,
+      coalesce({IS_FAILED_COPY}, false) AS is_failed_copy,
+      t.topic_id IS NULL
+        AND p.delete_state IS NOT NULL
+        AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = q.topic_id)
+        AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = q.topic_id) AS is_released,
+      {uncompacted_for_ms("t.configs", f"{_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)")}
+        AS uncompacted_for_ms
+    FROM cluster c
+    CROSS JOIN unnest(
+        CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:segment_ids AS uuid[]))
+      WITH ORDINALITY AS q (topic_id, partition, segment_id, place)
+    {FATE_JOINS}
+    LEFT JOIN remote_log_segment g ON g.segment_id = q.segment_id
+    LEFT JOIN LATERAL (
+      SELECT reason, from_state
+      FROM remote_log_segment_event
+      WHERE segment_id = q.segment_id AND to_state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d}
+      ORDER BY sequence LIMIT 1) e ON true
+    ORDER BY place
+    """),
+)
 # A log that was given up is offline at first, and then resumes after its tiered records.
 _MISSING: Final = """
 SELECT coalesce(
@@ -212,7 +246,7 @@ class SqlTrashStore:
             "partitions": [partition.partition for partition in partitions],
             "segment_ids": list(map(segment_uuid, segment_ids)),
         }
-        if len(rows := await self._database.rows(_SEGMENTS, values)) < len(segment_ids):
+        if len(rows := await self._database.fetch(_SEGMENTS, values)) < len(segment_ids):
             raise change_log.not_initialized()
         return list(map(self._disposal, partitions, rows, strict=True))
 
@@ -280,19 +314,21 @@ class SqlTrashStore:
             await restoring.hide(changes, kept, partitions, now_ms=now_ms, trace_id=trace_id)
             await changes.finish()
 
-    def _disposal(self, partition: TopicIdPartition, row: Row[Any]) -> Disposal:
+    def _disposal(self, partition: TopicIdPartition, row: _DisposalRow) -> Disposal:
         rules = self._policy.rules()
-        is_known, now_ms = row.end_offset is not None, self._fates.earlier_ms(row)
-        kept = self._fates.current(row)
+        fate, offsets = row.fate, row.offsets
+        now_ms, kept = self._fates.earlier_ms(fate), self._fates.current(fate)
         segment = DeletedSegment(
             topic=partition.topic,
-            configs=row.configs,
+            configs=fate.configs,
             reason=row.reason,
             is_failed_copy=row.is_failed_copy,
             is_released=row.is_released,
-            is_below_start=is_known and row.end_offset < row.confirmed_offset,
+            is_below_start=offsets is not None and offsets.end_offset < fate.confirmed_offset,
             uncompacted_for_ms=row.uncompacted_for_ms,
-            owed_ms=kept.owed_ms(now_ms, row.first_offset, row.end_offset) if is_known else 0,
+            owed_ms=kept.owed_ms(now_ms, offsets.first_offset, offsets.end_offset)
+            if offsets
+            else 0,
         )
         return Disposal(
             keep_ms=trash.keep_ms(segment, rules),

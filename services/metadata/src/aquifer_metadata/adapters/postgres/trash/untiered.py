@@ -1,24 +1,21 @@
 """The queries for deletions while a topic is not tiered.
 
 Such a deletion is final, but the segments of an earlier time of tiering keep their time in the
-trash. So each query returns, for each log:
-
-* `tiered_offset`, the offset after those segments;
-* `gone_ms` and `grace_ms`, when they went to the trash and for how long, or null if that is
-  unknown;
-* `is_taken`, whether an erasure or a restore has taken them out of it.
+trash. So each query returns an `EarlierTiering` for each log.
 
 The history of the segments has these facts. A rebuild loses the history, and saves what the trash
 shows in `trashed_end`.
 """
 
-from typing import Final
+import uuid
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.trash import REBUILT
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
-from sqlalchemy import TextClause, text
+from sqlalchemy import text
 
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 
@@ -60,10 +57,42 @@ _WAS_TIERED: Final = f"""(EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN
   OR EXISTS (SELECT FROM trashed_end x WHERE {_OWN}))"""
 
 
-def _while_off(logs: str) -> TextClause:
+class EarlierTiering(NamedTuple):
+    """What has become of the segments that a log had when it was tiered before.
+
+    Attributes:
+        gone_ms: When the segments went to the trash, or None if that is unknown.
+        grace_ms: For how long they went there, or None if that is unknown.
+        is_taken: An erasure or a restore has taken them out of the trash.
+        tiered_offset: The offset after those segments.
+    """
+
+    topic_id: uuid.UUID
+    partition: int
+    gone_ms: int | None
+    grace_ms: int | None
+    is_taken: bool
+    tiered_offset: int
+
+    @property
+    def key(self) -> tuple[uuid.UUID, int]:
+        """The key of the partition's rows."""
+        return self.topic_id, self.partition
+
+
+class TieringBeginning(NamedTuple):
+    """A log whose tiering begins at `start_offset`, so that the deletions below it are final."""
+
+    start_offset: int
+    earlier: EarlierTiering
+
+
+def _while_off(logs: str) -> Query[EarlierTiering]:
     """The segments of these logs may still be on their way to the trash."""
-    return text(f"""
-        SELECT q.*, {_TERMS},
+    return Query(
+        EarlierTiering,
+        text(f"""
+        SELECT q.topic_id, q.partition, {_TERMS},
           greatest(
             gone_offset,
             (SELECT max(highest_offset) + 1 FROM remote_log_epoch x WHERE {_OWN})) AS tiered_offset
@@ -72,18 +101,22 @@ def _while_off(logs: str) -> TextClause:
             SELECT CASE
               WHEN NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN}) THEN last_ms
             END AS gone_ms) timed
-    """)
+    """),
+    )
 
 
-def _at_beginning(logs: str, events: str = "true") -> TextClause:
+def _at_beginning(logs: str, events: str = "true") -> Query[TieringBeginning]:
     """`logs` has a `start_offset`, which is only an upper bound of the log start unless it
     `is_exact`. A purge's events do not say where segments ended.
     """
-    return text(f"""
-        SELECT q.*, {_TERMS}, gone_offset AS tiered_offset
+    return Query(
+        TieringBeginning,
+        text(f"""
+        SELECT q.start_offset, q.topic_id, q.partition, {_TERMS}, gone_offset AS tiered_offset
         FROM ({logs}) q {_GONE.format(events=events)}, LATERAL (SELECT last_ms AS gone_ms) timed
         WHERE NOT is_purged AND (start_offset > gone_offset OR is_exact)
-    """)
+    """),
+    )
 
 
 OF_DECLARATIONS: Final = _while_off(f"SELECT * FROM {GIVEN} WHERE {_WAS_TIERED}")

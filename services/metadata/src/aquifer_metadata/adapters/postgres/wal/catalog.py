@@ -1,7 +1,8 @@
 """The catalog of WAL files and of the partitions that pin them."""
 
+import uuid
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_core.cluster_metadata.wal import (
@@ -17,11 +18,12 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.health.bounds import Move
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState
-from sqlalchemy import Row, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.journal.release import release_unknown_topic
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KEEPS_WAL_FILES
@@ -55,27 +57,79 @@ FROM cluster, (
   SELECT count(*) AS files, coalesce(sum(size_bytes), 0)::bigint AS size_bytes,
     greatest({NOW_MS} - min(created_ms), 0) AS oldest_age_ms FROM wal_file) f
 """)
-_FILES: Final = text(f"""
-SELECT f.*, pins.* FROM wal_file f, LATERAL (
-  SELECT array_agg(topic_id) AS topic_ids, array_agg(topic) AS topics, array_agg(partition) AS partitions
-  FROM wal_pin p WHERE :with_pins AND p.name = f.name) pins
-WHERE (epoch, name) > (:epoch, :name) AND (NOT :deletable OR (
-  epoch <= (SELECT wal_floor FROM cluster) AND NOT {DELETION_SUSPENDED}
-  AND NOT EXISTS (SELECT FROM wal_pin p WHERE p.name = f.name)))
-ORDER BY epoch, name LIMIT {_PAGE_SIZE}
-""")
-_PINS: Final = text(f"""
-SELECT p.*, tp.leader, r.delete_state, {KEEPS_WAL_FILES} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent,
-  EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id) AS is_in_trash, {_HAS_OPEN_LOSS} AS has_open_loss
-FROM (
-  SELECT topic_id, partition, min(topic) AS topic, count(*) AS files, min(epoch) AS epoch,
-    greatest({NOW_MS} - min(created_ms), 0) AS oldest_age_ms
-  FROM wal_pin JOIN wal_file USING (epoch, name) GROUP BY topic_id, partition) p
-LEFT JOIN topic_partition tp USING (topic_id, partition)
-LEFT JOIN remote_log_partition r USING (topic_id, partition)
-LEFT JOIN {HOSTED} t USING (topic_id)
-ORDER BY p.topic, p.partition
-""")
+
+
+class _FileRow(NamedTuple):
+    """A WAL file. The three arrays name the partitions that pin it, and are None without any."""
+
+    epoch: int
+    name: str
+    size_bytes: int
+    created_ms: int
+    topic_ids: Sequence[uuid.UUID] | None
+    topics: Sequence[str] | None
+    partitions: Sequence[int] | None
+
+
+_FILES: Final = Query(
+    _FileRow,
+    text(f"""
+    SELECT f.epoch, f.name, f.size_bytes, f.created_ms, pins.* FROM wal_file f, LATERAL (
+      SELECT array_agg(topic_id) AS topic_ids, array_agg(topic) AS topics, array_agg(partition) AS partitions
+      FROM wal_pin p WHERE :with_pins AND p.name = f.name) pins
+    WHERE (epoch, name) > (:epoch, :name) AND (NOT :deletable OR (
+      epoch <= (SELECT wal_floor FROM cluster) AND NOT {DELETION_SUSPENDED}
+      AND NOT EXISTS (SELECT FROM wal_pin p WHERE p.name = f.name)))
+    ORDER BY epoch, name LIMIT {_PAGE_SIZE}
+    """),
+)
+
+
+class PinState(NamedTuple):
+    """What explains why a partition still pins WAL files.
+
+    Attributes:
+        leader: None if no broker hosts the partition.
+        paused: The partition's topic keeps its WAL files, because its expiration is paused.
+        recent: The oldest pin is above the WAL floor.
+    """
+
+    leader: int | None
+    delete_state: int | None
+    paused: bool | None
+    recent: bool | None
+    is_in_trash: bool
+
+
+class _PinsRow(NamedTuple):
+    topic_id: KafkaUuid
+    partition: int
+    topic: str
+    files: int
+    oldest_age_ms: int
+    has_open_loss: bool
+    state: PinState
+
+
+_PINS: Final = Query(
+    _PinsRow,
+    text(f"""
+    SELECT p.topic_id, p.partition, p.topic, p.files, p.oldest_age_ms,
+      {_HAS_OPEN_LOSS} AS has_open_loss,
+      tp.leader, r.delete_state,
+      {KEEPS_WAL_FILES} AS paused,
+      p.epoch > (SELECT wal_floor FROM cluster) AS recent,
+      EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id) AS is_in_trash
+    FROM (
+      SELECT topic_id, partition, min(topic) AS topic, count(*) AS files, min(epoch) AS epoch,
+        greatest({NOW_MS} - min(created_ms), 0) AS oldest_age_ms
+      FROM wal_pin JOIN wal_file USING (epoch, name) GROUP BY topic_id, partition) p
+    LEFT JOIN topic_partition tp USING (topic_id, partition)
+    LEFT JOIN remote_log_partition r USING (topic_id, partition)
+    LEFT JOIN {HOSTED} t USING (topic_id)
+    ORDER BY p.topic, p.partition
+    """),
+)
 # One statement, so the leader epoch is not older than the floor.
 _FLOOR_AND_LEADER_EPOCH: Final = text(f"""
 SELECT wal_floor, leader_epoch
@@ -143,7 +197,7 @@ class SqlWalCatalog:
         self, *, deletable: bool = False, with_pins: bool = False
     ) -> AsyncIterator[WalFile]:
         after = {"epoch": -1, "name": ""}
-        while page := await self._database.rows(
+        while page := await self._database.fetch(
             _FILES, {"deletable": deletable, "with_pins": with_pins, **after}
         ):
             for row in page:
@@ -162,15 +216,13 @@ class SqlWalCatalog:
     async def pins(self) -> list[WalPins]:
         return [
             WalPins(
-                topic_id_partition=TopicIdPartition(
-                    from_uuid(row.topic_id), row.topic, row.partition
-                ),
-                leader=NO_LEADER if row.leader is None else row.leader,
+                topic_id_partition=TopicIdPartition(row.topic_id, row.topic, row.partition),
+                leader=NO_LEADER if row.state.leader is None else row.state.leader,
                 files=row.files,
                 oldest_age_ms=row.oldest_age_ms,
-                reason=PinReason.LOSS_NOT_ACCEPTED if row.has_open_loss else pin_reason(row),
+                reason=PinReason.LOSS_NOT_ACCEPTED if row.has_open_loss else pin_reason(row.state),
             )
-            for row in await self._database.rows(_PINS)
+            for row in await self._database.fetch(_PINS)
         ]
 
     async def apply(self, report: WalReport) -> None:
@@ -215,15 +267,13 @@ class SqlWalCatalog:
         await self._database.execute(_RELEASE_CONVERTED)
 
 
-def pin_reason(row: Row[Any]) -> PinReason:
-    """Returns why a partition pins files, from its `leader`, `delete_state`, `is_in_trash`,
-    `paused`, and whether its oldest pin is `recent`.
-    """
-    if row.leader is None:
-        is_deleted = row.delete_state is not None or row.is_in_trash
+def pin_reason(state: PinState) -> PinReason:
+    """Returns why a partition pins files."""
+    if state.leader is None:
+        is_deleted = state.delete_state is not None or state.is_in_trash
         return PinReason.TOPIC_DELETING if is_deleted else PinReason.UNKNOWN_TOPIC
-    if row.paused:
+    if state.paused:
         return PinReason.EXPIRATION_PAUSED
-    if row.leader == NO_LEADER:
+    if state.leader == NO_LEADER:
         return PinReason.NO_LEADER
-    return PinReason.GRACE_PERIOD if row.recent else PinReason.NOT_RELEASED
+    return PinReason.GRACE_PERIOD if state.recent else PinReason.NOT_RELEASED

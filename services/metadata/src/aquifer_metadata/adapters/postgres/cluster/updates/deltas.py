@@ -2,11 +2,12 @@
 
 import uuid
 from collections import defaultdict
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.concurrency.time_slices import TimeSlices
-from sqlalchemy import Row, select
+from sqlalchemy import select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import (
@@ -16,15 +17,30 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_named_partitions,
     to_uuid,
 )
-from aquifer_metadata.adapters.postgres.tables import broker, broker_config, cluster_change
+from aquifer_metadata.adapters.postgres.engine.query import Query
+from aquifer_metadata.adapters.postgres.tables import broker, broker_config, cluster, cluster_change
 
 _MAX_VERSIONS: Final = 1000
 
 
+class ClusterHead(NamedTuple):
+    """The columns of `cluster` that updates carry."""
+
+    cluster_id: str
+    version: int
+    wal_epoch: int
+    wal_floor: int
+    removed_broker_epoch: int
+    defaults: Sequence[Mapping[str, Any]]
+
+
+CLUSTER_HEAD: Final = Query(ClusterHead, select(*cluster.c[ClusterHead._fields]))
+
+
 async def load_delta(
-    connection: AsyncConnection, after: int, head: Row[Any], *, accepts_partial: bool
+    connection: AsyncConnection, after: int, head: ClusterHead, *, accepts_partial: bool
 ) -> ClusterUpdate | None:
-    """Returns the sum of the changes since a version, up to that of `head`, the row of `cluster`.
+    """Returns the sum of the changes since a version, up to that of `head`.
 
     Returns None if they were pruned or are too many or, without `accepts_partial`, remove a broker.
     """

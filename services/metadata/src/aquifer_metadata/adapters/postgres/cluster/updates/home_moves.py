@@ -7,7 +7,7 @@ moved by one statement for thousands. Only partitions with further state, which 
 import uuid
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo
 from aquifer_core.config.linked import LINKED
@@ -25,6 +25,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     update_partitions,
 )
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, hosted_topic
 from aquifer_metadata.domain.partitions import homes
@@ -34,19 +35,43 @@ _TOPICS_PER_STEP: Final = 500
 _MOVES_PER_STEP: Final = 5_000
 _IS_PLAIN: Final = f"""isr = replicas AND (leader = {NO_LEADER} OR replicas = ARRAY[leader]) AND NOT leader_recovering
   AND log_ends = '{{}}' AND target_replicas || original_replicas || offline_replicas || last_known_isr = '{{}}'"""
-_HOMES: Final = text(f"""
-SELECT topic_id, name, coalesce(numbers, '{{}}'), coalesce(homes, '{{}}'), coalesce(unusual, '{{}}')
-FROM (
-  SELECT topic_id, name FROM {HOSTED} t
-  WHERE (CAST(:after AS uuid) IS NULL OR topic_id > :after) AND (
-    EXISTS (SELECT FROM read_replica) OR configs ? '{LINKED}'
-    OR (SELECT true FROM coordinated_log l WHERE l.topic_id = t.topic_id LIMIT 1))
-  ORDER BY topic_id LIMIT {_TOPICS_PER_STEP}) t, LATERAL (
-  SELECT array_agg(partition ORDER BY partition) AS numbers, array_agg(leader ORDER BY partition) AS homes,
-    array_agg(partition) FILTER (WHERE NOT ({_IS_PLAIN})) AS unusual
-  FROM topic_partition p WHERE p.topic_id = t.topic_id) partitions
-ORDER BY topic_id
-""")
+
+
+class _HomesRow(NamedTuple):
+    """A topic's `homes` in the order of `numbers`, and the partitions that are not plain."""
+
+    topic_id: uuid.UUID
+    name: str
+    numbers: Sequence[int]
+    homes: Sequence[int]
+    unusual: Sequence[int]
+
+
+_HOMES: Final = Query(
+    _HomesRow,
+    text(f"""
+    SELECT topic_id, name,
+      coalesce(numbers, '{{}}') AS numbers,
+      coalesce(homes, '{{}}') AS homes,
+      coalesce(unusual, '{{}}') AS unusual
+    FROM (
+        SELECT topic_id, name
+        FROM {HOSTED} t
+        WHERE (CAST(:after AS uuid) IS NULL OR topic_id > :after)
+          AND (
+            EXISTS (SELECT FROM read_replica)
+            OR configs ? '{LINKED}'
+            OR (SELECT true FROM coordinated_log l WHERE l.topic_id = t.topic_id LIMIT 1))
+        ORDER BY topic_id LIMIT {_TOPICS_PER_STEP}) t,
+      LATERAL (
+        SELECT array_agg(partition ORDER BY partition) AS numbers,
+          array_agg(leader ORDER BY partition) AS homes,
+          array_agg(partition) FILTER (WHERE NOT ({_IS_PLAIN})) AS unusual
+        FROM topic_partition p
+        WHERE p.topic_id = t.topic_id) partitions
+    ORDER BY topic_id
+    """),
+)
 # This is what `Rehoming.moved` and `Routing.coordinated` do to a plain partition, if they change it.
 _REPLICAS: Final = f"CASE WHEN home = {NO_LEADER} THEN replicas ELSE ARRAY[home] END"
 _MOVE: Final = DriverStatement(f"""
@@ -119,23 +144,23 @@ async def move_homes(
 async def _load(connection: AsyncConnection) -> list[_Topic]:
     topics: list[_Topic] = []
     after: uuid.UUID | None = None
-    while rows := (await connection.execute(_HOMES, {"after": after})).all():
+    while rows := await _HOMES.rows(connection, {"after": after}):
         configs = await load_election_configs(
             connection, has_id_of(hosted_topic.c.topic_id, (row.topic_id for row in rows))
         )
         unusual = await load_named_partitions(
-            connection, {topic_id: numbers for topic_id, *_, numbers in rows}
+            connection, {row.topic_id: row.unusual for row in rows}
         )
         topics += (
             _Topic(
-                topic_id=topic_id,
-                name=name,
-                numbers=numbers,
-                homes=leaders,
-                unusual={state.partition: state for state in unusual.get(topic_id, ())},
+                topic_id=row.topic_id,
+                name=row.name,
+                numbers=row.numbers,
+                homes=row.homes,
+                unusual={state.partition: state for state in unusual.get(row.topic_id, ())},
             )
-            for topic_id, name, numbers, leaders, _ in rows
-            if has_homes(configs[topic_id])
+            for row in rows
+            if has_homes(configs[row.topic_id])
         )
         if len(rows) < _TOPICS_PER_STEP:
             break

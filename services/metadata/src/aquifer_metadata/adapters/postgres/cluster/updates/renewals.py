@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.concurrency.shielding import shielded
@@ -11,19 +11,34 @@ from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
 
 _MAX_BATCH: Final = 1_000
 _LENGTH_MS: Final = f"""CASE WHEN '{STATELESS_FEATURE}' = ANY (features)
   THEN CAST(%(stateless_lease_ms)s AS bigint) ELSE CAST(%(lease_ms)s AS bigint) END"""
-_RENEW: Final = DriverStatement(f"""
-UPDATE broker SET lease_expires_at = clock_timestamp() + interval '1 millisecond' * {_LENGTH_MS}
-WHERE broker_id IN (
-  SELECT broker_id FROM broker WHERE alive AND (broker_id, broker_epoch) IN (
-    SELECT * FROM unnest(CAST(%(broker_ids)s AS int[]), CAST(%(broker_epochs)s AS bigint[])))
-  FOR UPDATE SKIP LOCKED)
-RETURNING broker_id, broker_epoch, {_LENGTH_MS}, (SELECT version FROM cluster)
-""")
+
+
+class _RenewedRow(NamedTuple):
+    """A renewed lease, and the cluster's version."""
+
+    broker_id: int
+    broker_epoch: int
+    lease_ms: int
+    version: int
+
+
+_RENEW: Final = Query(
+    _RenewedRow,
+    DriverStatement(f"""
+    UPDATE broker SET lease_expires_at = clock_timestamp() + interval '1 millisecond' * {_LENGTH_MS}
+    WHERE broker_id IN (
+      SELECT broker_id FROM broker WHERE alive AND (broker_id, broker_epoch) IN (
+        SELECT * FROM unnest(CAST(%(broker_ids)s AS int[]), CAST(%(broker_epochs)s AS bigint[])))
+      FOR UPDATE SKIP LOCKED)
+    RETURNING broker_id, broker_epoch, {_LENGTH_MS} AS lease_ms, (SELECT version FROM cluster) AS version
+    """),
+)
 # A claim in its last moments is left to the cluster's lock, under which another process may be taking it.
 _EXTEND_CLAIM: Final = DriverStatement("""
 UPDATE broker_claim SET expires_at = clock_timestamp() + interval '1 millisecond' * %(lease_ms)s
@@ -76,9 +91,11 @@ class Renewals:
     async def _renew_all(self, asked: Sequence[_Registration]) -> list[RenewedLease | None]:
         broker_ids, broker_epochs = map(list, zip(*asked, strict=True))
         values = {"broker_ids": broker_ids, "broker_epochs": broker_epochs, **self._lengths}
-        rows = await self._database.read(partial(_RENEW.rows, values=values))
+        rows = await self._database.fetch(_RENEW, values)
         renewed = {
-            (broker_id, broker_epoch): RenewedLease(lease_ms=lease_ms, version=version)
-            for broker_id, broker_epoch, lease_ms, version in rows
+            (row.broker_id, row.broker_epoch): RenewedLease(
+                lease_ms=row.lease_ms, version=row.version
+            )
+            for row in rows
         }
         return [renewed.get(registration) for registration in asked]

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
 from aquifer_core.concurrency.time_slices import TimeSlices
-from sqlalchemy import TextClause, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import SERVER_RUN
@@ -20,6 +20,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_bare_topics,
     load_named_partitions,
 )
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.hosted_topics import IS_HIDDEN, hosted_topic
 
 _TOPICS_PER_STEP: Final = 200
@@ -35,32 +36,6 @@ SELECT concat({SERVER_RUN}, (SELECT cluster_id FROM cluster)),
     (SELECT {_DIGEST} FROM topic_partition),
     (SELECT {_DIGEST} FROM offset_gap))
 """)
-
-
-def _stamps(table: str, key: str) -> TextClause:
-    return text(f"""
-        SELECT topic_id, place,
-          concat(
-            {_WRITER}, ' ', (SELECT {_DIGEST} FROM offset_gap g WHERE g.topic_id = t.topic_id)),
-          coalesce(numbers, '{{}}'), coalesce(writers, '{{}}')
-        FROM (
-            SELECT topic_id, {key} AS place, xmin
-            FROM {table} {key} > :after
-            ORDER BY place LIMIT {_TOPICS_PER_STEP}) t,
-          LATERAL (
-            SELECT array_agg(partition ORDER BY partition) AS numbers,
-              array_agg({_WRITER} ORDER BY partition) AS writers
-            FROM topic_partition p
-            WHERE p.topic_id = t.topic_id) partitions
-        ORDER BY place
-    """)
-
-
-# Each with a key below all others.
-_LISTINGS: Final = (
-    (_stamps("topic WHERE", "name"), ""),
-    (_stamps(f"deleted_topic WHERE {IS_HIDDEN} AND", "topic_id"), uuid.UUID(int=0)),
-)
 
 
 class _Stamp(NamedTuple):
@@ -81,6 +56,44 @@ class _Stamp(NamedTuple):
 
 
 _UNKNOWN: Final = _Stamp("", (), ())
+
+
+class _StampRow(NamedTuple):
+    """A topic's stamp. `place` is its name or id, whichever its listing is sorted by."""
+
+    topic_id: uuid.UUID
+    place: str | uuid.UUID
+    stamp: _Stamp
+
+
+def _stamps(table: str, key: str) -> Query[_StampRow]:
+    return Query(
+        _StampRow,
+        text(f"""
+        SELECT topic_id, place,
+          concat({_WRITER}, ' ', (SELECT {_DIGEST} FROM offset_gap g WHERE g.topic_id = t.topic_id))
+            AS own,
+          coalesce(numbers, '{{}}') AS numbers,
+          coalesce(writers, '{{}}') AS writers
+        FROM (
+            SELECT topic_id, {key} AS place, xmin
+            FROM {table} {key} > :after
+            ORDER BY place LIMIT {_TOPICS_PER_STEP}) t,
+          LATERAL (
+            SELECT array_agg(partition ORDER BY partition) AS numbers,
+              array_agg({_WRITER} ORDER BY partition) AS writers
+            FROM topic_partition p
+            WHERE p.topic_id = t.topic_id) partitions
+        ORDER BY place
+    """),
+    )
+
+
+# Each with a key below all others.
+_LISTINGS: Final = (
+    (_stamps("topic WHERE", "name"), ""),
+    (_stamps(f"deleted_topic WHERE {IS_HIDDEN} AND", "topic_id"), uuid.UUID(int=0)),
+)
 
 
 class TopicImage:
@@ -112,11 +125,11 @@ class TopicImage:
         return self._sorted
 
     async def _list(
-        self, connection: AsyncConnection, query: TextClause, after: object
+        self, connection: AsyncConnection, query: Query[_StampRow], after: object
     ) -> list[uuid.UUID]:
         present: list[uuid.UUID] = []
-        while rows := (await connection.execute(query, {"after": after})).all():
-            stamps = {topic_id: _Stamp(*stamp) for topic_id, _, *stamp in rows}
+        while rows := await query.rows(connection, {"after": after}):
+            stamps = {row.topic_id: row.stamp for row in rows}
             present += stamps
             await self._update(
                 connection,

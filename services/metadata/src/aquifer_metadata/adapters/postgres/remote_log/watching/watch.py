@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.ids import TopicIdPartition
@@ -13,10 +13,12 @@ from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import text
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.query import Query
 from aquifer_metadata.adapters.postgres.engine.watch_poll import WatchPoll
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    SEGMENT_COLUMNS,
-    Columns,
+    METADATA_COLUMNS,
+    SegmentEventRow,
+    SegmentRow,
     partition_key,
     segment_at_event,
     segment_from_row,
@@ -26,51 +28,101 @@ _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 
 _READS_AT_ONCE: Final = 4
 
-_CURRENT_VERSION = text("""
-SELECT version, history_from_version FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition
-""")
 
-_PRESENT_SEGMENTS = text(f"""
-SELECT s.version, {SEGMENT_COLUMNS} FROM remote_log_segment s
-WHERE s.topic_id = :topic_id AND s.partition = :partition AND s.version > :after AND s.version <= :until
-  AND NOT EXISTS (
-    SELECT FROM remote_log_partition p
-    WHERE p.topic_id = :topic_id AND p.partition = :partition AND p.delete_state = {_FORGOTTEN})
-ORDER BY s.version LIMIT :page_size
-""")
+class _VersionsRow(NamedTuple):
+    version: int
+    history_from_version: int | None
 
-_PRESENT_STATE = text(f"""
-(SELECT e.version, e.delete_state, NULL::bigint AS earliest_log_offset
- FROM remote_log_segment_event e
- JOIN remote_log_partition p
-   ON p.topic_id = e.topic_id AND p.partition = e.partition AND p.delete_state = e.delete_state
- WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.version <= :until
- ORDER BY e.version DESC LIMIT 1)
-UNION ALL
-(SELECT e.version, NULL, e.earliest_log_offset
- FROM remote_log_segment_event e
- JOIN remote_log_partition p ON p.topic_id = e.topic_id AND p.partition = e.partition
- WHERE e.topic_id = :topic_id
-   AND e.partition = :partition
-   AND e.version <= :until
-   AND e.earliest_log_offset = p.earliest_log_offset
-   AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
- ORDER BY e.version DESC LIMIT 1)
-ORDER BY version
-""")
+
+_CURRENT_VERSION = Query(
+    _VersionsRow,
+    text("""
+    SELECT version, history_from_version FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition
+    """),
+)
+
+
+class VersionedSegmentRow(NamedTuple):
+    """A segment, and the version of its partition in which it last changed."""
+
+    version: int
+    segment: SegmentRow
+
+
+_PRESENT_SEGMENTS = Query(
+    VersionedSegmentRow,
+    text(f"""
+    SELECT s.version, {METADATA_COLUMNS} FROM remote_log_segment s
+    WHERE s.topic_id = :topic_id AND s.partition = :partition AND s.version > :after AND s.version <= :until
+      AND NOT EXISTS (
+        SELECT FROM remote_log_partition p
+        WHERE p.topic_id = :topic_id AND p.partition = :partition AND p.delete_state = {_FORGOTTEN})
+    ORDER BY s.version LIMIT :page_size
+    """),
+)
+
+
+class _PartitionEventRow(NamedTuple):
+    """An entry of the history that changes a partition's deletion or its log start offset."""
+
+    version: int
+    delete_state: int | None
+    earliest_log_offset: int | None
+
+
+_PRESENT_STATE = Query(
+    _PartitionEventRow,
+    text(f"""
+    (SELECT e.version, e.delete_state, NULL::bigint AS earliest_log_offset
+     FROM remote_log_segment_event e
+     JOIN remote_log_partition p
+       ON p.topic_id = e.topic_id AND p.partition = e.partition AND p.delete_state = e.delete_state
+     WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.version <= :until
+     ORDER BY e.version DESC LIMIT 1)
+    UNION ALL
+    (SELECT e.version, NULL, e.earliest_log_offset
+     FROM remote_log_segment_event e
+     JOIN remote_log_partition p ON p.topic_id = e.topic_id AND p.partition = e.partition
+     WHERE e.topic_id = :topic_id
+       AND e.partition = :partition
+       AND e.version <= :until
+       AND e.earliest_log_offset = p.earliest_log_offset
+       AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
+     ORDER BY e.version DESC LIMIT 1)
+    ORDER BY version
+    """),
+)
+
+
+class EventRow(NamedTuple):
+    """Any entry of the history. One that is not `of_segment` changes the partition itself."""
+
+    version: int
+    delete_state: int | None
+    earliest_log_offset: int | None
+    of_segment: SegmentEventRow | None
+
 
 EVENTS_OF: Final = """
-SELECT e.version, e.segment_id, e.to_state, e.broker_id, e.event_timestamp_ms, e.custom_metadata, e.delete_state,
-  e.earliest_log_offset, coalesce(to_jsonb(s) - 'custom_metadata', e.gone_segment, (
-    SELECT g.gone_segment FROM remote_log_segment_event g
-    WHERE g.segment_id = e.segment_id AND g.gone_segment IS NOT NULL LIMIT 1)) AS segment
-FROM remote_log_segment_event e LEFT JOIN remote_log_segment s ON s.segment_id = e.segment_id"""
-"""The start of a query for the rows of `change_from_event`."""
+SELECT e.version, e.delete_state, e.earliest_log_offset,
+  e.segment_id, e.to_state, e.broker_id, e.event_timestamp_ms, e.custom_metadata,
+  coalesce(
+    to_jsonb(s) - 'custom_metadata',
+    e.gone_segment,
+    (SELECT g.gone_segment FROM remote_log_segment_event g
+     WHERE g.segment_id = e.segment_id AND g.gone_segment IS NOT NULL LIMIT 1)) AS segment
+FROM remote_log_segment_event e
+LEFT JOIN remote_log_segment s ON s.segment_id = e.segment_id"""
+"""The start of a query for `EventRow`s."""
 
-_EVENTS = text(f"""{EVENTS_OF}
-WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.version > :after
-ORDER BY e.version LIMIT :page_size
-""")
+_EVENTS = Query(
+    EventRow,
+    text(f"""
+    {EVENTS_OF}
+    WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.version > :after
+    ORDER BY e.version LIMIT :page_size
+    """),
+)
 
 
 class RemoteLogWatch:
@@ -118,7 +170,7 @@ class RemoteLogWatch:
         while True:
             rows = await self._rows(_EVENTS, tip, after=version, page_size=self._page_size)
             for row in rows:
-                version = row["version"]
+                version = row.version
                 if (changed := change_from_event(tip, row)) is not None:
                     yield changed
             if not rows:
@@ -136,10 +188,10 @@ class RemoteLogWatch:
                 _PRESENT_SEGMENTS, tip, after=after, until=until, page_size=self._page_size
             )
             for row in rows:
-                after = row["version"]
+                after = row.version
                 while waiting and waiting[0].version < after:
                     yield waiting.popleft()
-                yield PartitionChange(version=after, segment=segment_from_row(tip, row))
+                yield PartitionChange(version=after, segment=segment_from_row(tip, row.segment))
             if len(rows) < self._page_size:
                 break
         for change in waiting:
@@ -148,28 +200,28 @@ class RemoteLogWatch:
     async def _versions(self, tip: TopicIdPartition) -> tuple[int, int]:
         """Returns the partition's current version, and the version up to which changes may have been pruned."""
         rows = await self._rows(_CURRENT_VERSION, tip)
-        return (rows[0]["version"], rows[0]["history_from_version"] or 0) if rows else (0, 0)
+        return (rows[0].version, rows[0].history_from_version or 0) if rows else (0, 0)
 
-    async def _rows(
-        self, statement: Any, tip: TopicIdPartition, **parameters: Any
-    ) -> Sequence[Columns]:
+    async def _rows[R: tuple[object, ...]](
+        self, query: Query[R], tip: TopicIdPartition, **parameters: object
+    ) -> Sequence[R]:
         async with self._reads:
-            return await self._database.mappings(statement, partition_key(tip).values | parameters)
+            return await self._database.fetch(query, partition_key(tip).values | parameters)
 
 
-def change_from_event(tip: TopicIdPartition, row: Columns) -> PartitionChange | None:
+def change_from_event(tip: TopicIdPartition, row: EventRow) -> PartitionChange | None:
     """Converts a history entry to a change; None if the segment was purged with its partition."""
-    if row["segment_id"] is None:
+    if row.of_segment is None:
         return _partition_change(row)
-    if row["segment"] is None:
+    if (segment := segment_at_event(tip, row.of_segment)) is None:
         return None
-    return PartitionChange(version=row["version"], segment=segment_at_event(tip, row))
+    return PartitionChange(version=row.version, segment=segment)
 
 
-def _partition_change(row: Columns) -> PartitionChange:
-    state = row["delete_state"]
+def _partition_change(row: EventRow | _PartitionEventRow) -> PartitionChange:
+    state = row.delete_state
     return PartitionChange(
-        version=row["version"],
+        version=row.version,
         delete_state=None if state is None else RemotePartitionDeleteState(state),
-        earliest_log_offset=row["earliest_log_offset"],
+        earliest_log_offset=row.earliest_log_offset,
     )

@@ -4,8 +4,8 @@ import asyncio
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
-from operator import itemgetter
-from typing import Any, Final, Protocol
+from operator import attrgetter
+from typing import Final, NamedTuple, Protocol
 
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
@@ -14,13 +14,12 @@ from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import text
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    METADATA_COLUMNS,
-    Columns,
-    segment_from_row,
-)
+from aquifer_metadata.adapters.postgres.engine.query import Query
+from aquifer_metadata.adapters.postgres.remote_log.rows import METADATA_COLUMNS, segment_from_row
 from aquifer_metadata.adapters.postgres.remote_log.watching.watch import (
     EVENTS_OF,
+    EventRow,
+    VersionedSegmentRow,
     change_from_event,
 )
 from aquifer_metadata.domain.segment_watch import Cursor, PartitionUpdate
@@ -44,30 +43,77 @@ LEFT JOIN LATERAL (
 """
 _STATE: Final = "q.number, coalesce(p.version, 0) AS current, coalesce(p.history_from_version, 0) AS history_from"
 
-_CHANGES: Final = text(f"""
-SELECT {_STATE}, e.* FROM {_ASKED}
-LEFT JOIN LATERAL ({EVENTS_OF}
-  WHERE p.version > q.version AND e.topic_id = q.topic_id AND e.partition = q.partition AND e.version > q.version
-  ORDER BY e.version LIMIT :page_size) e ON true
-WHERE coalesce(p.version, 0) <> q.version
-ORDER BY q.number, e.version LIMIT :max_rows
-""")
-_SEGMENTS: Final = text(f"""
-SELECT {_STATE}, p.delete_state, s.* FROM {_ASKED}
-LEFT JOIN LATERAL (
-  SELECT s.version, {METADATA_COLUMNS} FROM remote_log_segment s
-  WHERE p.delete_state IS DISTINCT FROM {_FORGOTTEN} AND s.topic_id = q.topic_id AND s.partition = q.partition
-    AND s.version > coalesce(q.loaded, 0) AND s.version <= coalesce(q.version, p.version)
-  ORDER BY s.version LIMIT :page_size) s ON true
-ORDER BY q.number, s.version LIMIT :max_rows
-""")
-_HIGHEST: Final = text(f"""
-SELECT q.number, h.epochs, h.offsets FROM {_ASKED},
-LATERAL (
-  SELECT array_agg(leader_epoch) AS epochs, array_agg(highest_offset) AS offsets FROM remote_log_epoch
-  WHERE topic_id = q.topic_id AND partition = q.partition) h
-WHERE h.epochs IS NOT NULL AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
-""")
+
+class _ChangeRow(NamedTuple):
+    """An entry of a partition's history. A partition without any has one row, with no `entry`.
+
+    Attributes:
+        number: The position of the partition in the batch, from 1.
+        current: The partition's version.
+        history_from: The version up to which its history may have been pruned.
+    """
+
+    number: int
+    current: int
+    history_from: int
+    entry: EventRow | None
+
+
+_CHANGES: Final = Query(
+    _ChangeRow,
+    text(f"""
+    SELECT {_STATE}, e.* FROM {_ASKED}
+    LEFT JOIN LATERAL ({EVENTS_OF}
+      WHERE p.version > q.version AND e.topic_id = q.topic_id AND e.partition = q.partition AND e.version > q.version
+      ORDER BY e.version LIMIT :page_size) e ON true
+    WHERE coalesce(p.version, 0) <> q.version
+    ORDER BY q.number, e.version LIMIT :max_rows
+    """),
+)
+
+
+class _LoadRow(NamedTuple):
+    """As `_ChangeRow`, but its `entry` is one of the partition's segments."""
+
+    number: int
+    current: int
+    history_from: int
+    delete_state: int | None
+    entry: VersionedSegmentRow | None
+
+
+_SEGMENTS: Final = Query(
+    _LoadRow,
+    text(f"""
+    SELECT {_STATE}, p.delete_state, s.* FROM {_ASKED}
+    LEFT JOIN LATERAL (
+      SELECT s.version, {METADATA_COLUMNS} FROM remote_log_segment s
+      WHERE p.delete_state IS DISTINCT FROM {_FORGOTTEN} AND s.topic_id = q.topic_id AND s.partition = q.partition
+        AND s.version > coalesce(q.loaded, 0) AND s.version <= coalesce(q.version, p.version)
+      ORDER BY s.version LIMIT :page_size) s ON true
+    ORDER BY q.number, s.version LIMIT :max_rows
+    """),
+)
+
+
+class _HighestRow(NamedTuple):
+    """The highest offset in each leader epoch of the partition at the position `number`."""
+
+    number: int
+    epochs: Sequence[int]
+    offsets: Sequence[int]
+
+
+_HIGHEST: Final = Query(
+    _HighestRow,
+    text(f"""
+    SELECT q.number, h.epochs, h.offsets FROM {_ASKED},
+    LATERAL (
+      SELECT array_agg(leader_epoch) AS epochs, array_agg(highest_offset) AS offsets FROM remote_log_epoch
+      WHERE topic_id = q.topic_id AND partition = q.partition) h
+    WHERE h.epochs IS NOT NULL AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
+    """),
+)
 
 
 class Asked(Protocol):
@@ -77,9 +123,6 @@ class Asked(Protocol):
     tip: TopicIdPartition
     topic_id: uuid.UUID
     cursor: Cursor | None
-
-
-_Convert = Callable[[Asked, Sequence[Columns], bool], PartitionUpdate]
 
 
 class WatchPages:
@@ -109,12 +152,14 @@ class WatchPages:
             ]
             rows = await self._rows(_HIGHEST, [batch[index] for index in loaded]) if loaded else ()
         for row in rows:
-            index = loaded[row["number"] - 1]
-            highest = sorted(zip(row["epochs"], row["offsets"], strict=True))
+            index = loaded[row.number - 1]
+            highest = sorted(zip(row.epochs, row.offsets, strict=True))
             updates[index] = updates[index]._replace(highest_offsets=highest)
         return updates
 
-    async def _rows(self, statement: Any, batch: Sequence[Asked]) -> Sequence[Columns]:
+    async def _rows[R: tuple[object, ...]](
+        self, query: Query[R], batch: Sequence[Asked]
+    ) -> Sequence[R]:
         values = {
             "topic_ids": [asked.topic_id for asked in batch],
             "partitions": [asked.tip.partition for asked in batch],
@@ -123,20 +168,23 @@ class WatchPages:
             "page_size": self._page_size,
             "max_rows": self._max_rows,
         }
-        return await self._database.mappings(statement, values)
+        return await self._database.fetch(query, values)
 
-    def _updates(
-        self, batch: Sequence[Asked], rows: Sequence[Columns], convert: _Convert
+    def _updates[R: (_ChangeRow, _LoadRow)](
+        self,
+        batch: Sequence[Asked],
+        rows: Sequence[R],
+        convert: Callable[[Asked, Sequence[R], bool], PartitionUpdate],
     ) -> Iterator[PartitionUpdate]:
-        pages = {number: list(page) for number, page in groupby(rows, itemgetter("number"))}
-        cut_at = rows[-1]["number"] if len(rows) == self._max_rows else None
+        pages = {number: list(page) for number, page in groupby(rows, attrgetter("number"))}
+        cut_at = rows[-1].number if len(rows) == self._max_rows else None
         for number, asked in enumerate(batch[:cut_at], 1):
             page, cursor = pages.get(number), asked.cursor
             if page is None:
                 yield PartitionUpdate(asked.id, cursor=cursor, caught_up=True)
-            elif cursor and not page[0]["history_from"] <= cursor.version <= page[0]["current"]:
+            elif cursor and not page[0].history_from <= cursor.version <= page[0].current:
                 yield PartitionUpdate(asked.id, reset=True)
-            elif page[0]["version"] is None:
+            elif page[0].entry is None:
                 yield convert(asked, page, False)
             else:
                 try:
@@ -146,32 +194,35 @@ class WatchPages:
                     yield PartitionUpdate(asked.id, error=text)
 
 
-def _after_changes(asked: Asked, page: Sequence[Columns], has_more: bool) -> PartitionUpdate:
-    changes = (change_from_event(asked.tip, row) for row in page if row["version"] is not None)
+def _after_changes(asked: Asked, page: Sequence[_ChangeRow], has_more: bool) -> PartitionUpdate:
+    entries = [row.entry for row in page if row.entry is not None]
+    changes = (change_from_event(asked.tip, entry) for entry in entries)
     return PartitionUpdate(
         asked.id,
         changes=[change for change in changes if change is not None],
-        cursor=Cursor(page[-1]["version" if has_more else "current"]),
+        cursor=Cursor(entries[-1].version if has_more else page[-1].current),
         caught_up=not has_more,
     )
 
 
-def _after_load(asked: Asked, page: Sequence[Columns], has_more: bool) -> PartitionUpdate:
+def _after_load(asked: Asked, page: Sequence[_LoadRow], has_more: bool) -> PartitionUpdate:
     """A segment that changes between two pages is in neither, so the partition catches up only with
     the history after them.
     """
     last = page[-1]
-    version = asked.cursor.version if asked.cursor else last["current"]
+    version = asked.cursor.version if asked.cursor else last.current
     changes = [
-        PartitionChange(version=row["version"], segment=segment_from_row(asked.tip, row))
+        PartitionChange(version=entry.version, segment=segment_from_row(asked.tip, entry.segment))
         for row in page
-        if row["version"] is not None
+        if (entry := row.entry) is not None
     ]
     if has_more:
-        return PartitionUpdate(asked.id, changes=changes, cursor=Cursor(version, last["version"]))
-    if last["delete_state"] is not None:
-        state = RemotePartitionDeleteState(last["delete_state"])
+        return PartitionUpdate(
+            asked.id, changes=changes, cursor=Cursor(version, changes[-1].version)
+        )
+    if last.delete_state is not None:
+        state = RemotePartitionDeleteState(last.delete_state)
         changes.append(PartitionChange(version=version, delete_state=state))
     return PartitionUpdate(
-        asked.id, changes=changes, cursor=Cursor(version), caught_up=version == last["current"]
+        asked.id, changes=changes, cursor=Cursor(version), caught_up=version == last.current
     )
