@@ -1,8 +1,8 @@
 """Holds the listing of the bucket's WAL files. There can be millions, so it is kept in a temporary SQLite database."""
 
 import sqlite3
-from collections.abc import AsyncIterable, Iterator, Mapping
-from typing import Any, Final
+from collections.abc import AsyncIterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 
@@ -16,7 +16,20 @@ CREATE TABLE file (
   epoch, broker_id, broker_epoch, sequence, size_bytes, created_ms,
   PRIMARY KEY (epoch, broker_id, broker_epoch, sequence)) WITHOUT ROWID;
 """
-_BY_ID: Final = "SELECT * FROM file WHERE (epoch, broker_id, broker_epoch, sequence) = (?, ?, ?, ?)"
+
+
+class _FileRow(NamedTuple):
+    """A row of `file`. The statement names its columns by these fields."""
+
+    epoch: int
+    broker_id: int
+    broker_epoch: int
+    sequence: int
+    size_bytes: int
+    created_ms: int
+
+
+_SELECT: Final = f"SELECT {', '.join(_FileRow._fields)} FROM file"
 
 
 class FileListing(Mapping[WalFileId, WalFile]):
@@ -48,22 +61,27 @@ class FileListing(Mapping[WalFileId, WalFile]):
 
     def above(self, floor: int) -> list[WalFile]:
         """Returns the files that brokers have written in later WAL epochs."""
-        query = "SELECT * FROM file WHERE epoch > ? AND (broker_id, broker_epoch) != (?, ?)"
-        return list(map(_file, self._database.execute(query, (floor, *STAND_IN_WRITER))))
+        condition = "epoch > ? AND (broker_id, broker_epoch) != (?, ?)"
+        return list(self._files(condition, (floor, *STAND_IN_WRITER)))
 
     def __getitem__(self, file_id: WalFileId) -> WalFile:
-        if (row := self._database.execute(_BY_ID, file_id).fetchone()) is None:
+        condition = "(epoch, broker_id, broker_epoch, sequence) = (?, ?, ?, ?)"
+        if (file := next(self._files(condition, file_id), None)) is None:
             raise KeyError(file_id)
-        return _file(row)
+        return file
 
     def __iter__(self) -> Iterator[WalFileId]:
-        return (_file(row).id for row in self._database.execute("SELECT * FROM file"))
+        return (file.id for file in self._files("1", ()))
 
     def __len__(self) -> int:
         [(count,)] = self._database.execute("SELECT count(*) FROM file")
         return int(count)
 
+    def _files(self, condition: str, values: Sequence[int]) -> Iterator[WalFile]:
+        rows = self._database.execute(f"{_SELECT} WHERE {condition}", values)
+        return map(_file, map(_FileRow._make, rows))
 
-def _file(row: tuple[Any, ...]) -> WalFile:
-    *name, size_bytes, created_ms = row
-    return WalFile(id=WalFileId(*name), size_bytes=size_bytes, created_ms=created_ms)
+
+def _file(row: _FileRow) -> WalFile:
+    file_id = WalFileId(row.epoch, row.broker_id, row.broker_epoch, row.sequence)
+    return WalFile(id=file_id, size_bytes=row.size_bytes, created_ms=row.created_ms)

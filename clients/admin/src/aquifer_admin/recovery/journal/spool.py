@@ -185,7 +185,7 @@ class Spool:
         return map(Notice.decode, self._column(query, key))
 
     def _column(self, query: str, *values: object) -> Iterator[bytes]:
-        return (row[0] for row in self._database.execute(query, values))
+        return (value for (value,) in self._database.execute(query, values))
 
 
 def _identity(coordinates: bytes) -> bytes:
