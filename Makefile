@@ -17,7 +17,7 @@ PINS := $(if $(filter Darwin,$(shell uname -s)),--prefer-binary -c .venv/constra
 RUN := PATH="$(CURDIR)/$(BIN):$$PATH"
 MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager services/coordinator clients/python clients/broker clients/admin deploy/standalone
 SOURCES := .ci libs services clients deploy tests protos/generate.py docs/generate.py docs/generators
-TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py deploy/dist.py
+TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py clients/broker/generate_messages.py deploy/suite_metadata.py deploy/dist.py
 DATA ?= data
 BROKERS ?=
 INPUT ?=
@@ -93,11 +93,15 @@ protos: setup ## Generate Python from the .proto files
 protos-check: setup ## Fail when the generated Python is out of date
 	@$(RUN) $(BIN)/python protos/generate.py --check > /dev/null 2> build-protos.log || { cat build-protos.log; rm -f build-protos.log; exit 1; }
 	@rm -f build-protos.log
+messages: setup ## Generate the broker's types of Kafka messages from kio's schemas
+	$(BIN)/python clients/broker/generate_messages.py
+messages-check: setup ## Fail when the types of Kafka messages are out of date
+	$(BIN)/python clients/broker/generate_messages.py --check
 docs: setup ## Write the generated pages of docs/ (BENCH=build/bench.json takes new figures)
 	$(BIN)/python docs/generate.py $(if $(BENCH),--bench "$(BENCH)")
 docs-check: setup ## Fail when a generated page is out of date
 	$(BIN)/python docs/generate.py --check
-check: lint types imports protos-check docs-check ## All checks
+check: lint types imports protos-check messages-check docs-check ## All checks
 
 ##@ Test
 # Unit tests seldom wait, and every further worker would collect all of them again.
@@ -146,4 +150,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
-.PHONY: help setup lock clean java dist release pin-release fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-hosts test-containers soak simulate fuzz bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java dist release pin-release fmt lint types imports protos protos-check messages messages-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-hosts test-containers soak simulate fuzz bench demo demo-kafka demo-diskless up down status

@@ -15,11 +15,13 @@ class Traffic:
         self._sampler = ProduceSampler(rule, lambda: self.now_s)
 
     def sampled(self, *topics, partitions=1, requests=1, seconds=0):
-        data = [SimpleNamespace(name=name, partition_data=[None] * partitions) for name in topics]
+        data = [
+            SimpleNamespace(topic_key=name, partition_data=[None] * partitions) for name in topics
+        ]
         count = 0
         for _ in range(requests):
             self.now_s += seconds / requests
-            count += self._sampler.takes(SimpleNamespace(topic_data=data), 9)
+            count += self._sampler.takes(SimpleNamespace(topic_data=data))
         return count
 
 

@@ -1,48 +1,16 @@
 """The direct writer produces the same bytes as kio."""
 
-import dataclasses
 import io
 import random
-import typing
-import uuid
 
 import pytest
 from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 from aquifer_broker.protocol.writer import Output, message_bytes, message_writer
-from aquifer_core.formats.message_shape import without_none
-from aquifer_core.ids import KafkaUuid
-from fixtures.kio_entities import build
+from fixtures.kio_entities import build, random_value
 from kio.index import load_request_schema, load_response_schema
 from kio.schema.errors import ErrorCode
 from kio.serial import entity_writer
-
-SAMPLES = {
-    "bool": [False, True],
-    "string": ["", "é" * 63, "x" * 127, "x" * 5000],
-    "bytes": [b"", b"\xff" * 200],
-    "records": [b"", memoryview(b"r"), b"r" * 20_000],
-    "uuid": [KafkaUuid(b"k" * 16), uuid.UUID(int=7)],
-    "error_code": [ErrorCode.none, ErrorCode.unknown_server_error],
-    "datetime_i64": [-1, 0, 1_700_000_000_123],
-    "uint16": [1, 65_535],
-}
-
-
-def random_value(rng, hint, kafka_type=None):
-    inner = without_none(hint)
-    if inner is not hint and kafka_type != "datetime_i64" and rng.random() < 0.2:
-        return None
-    if typing.get_origin(inner) is tuple:
-        item = typing.get_args(inner)[0]
-        return [random_value(rng, item, kafka_type) for _ in range(rng.randrange(3))]
-    if kafka_type:
-        return rng.choice(SAMPLES.get(kafka_type, [-1, 1, 127]))
-    return {
-        field.name: random_value(rng, field.type, field.metadata.get("kafka_type"))
-        for field in dataclasses.fields(inner)
-        if field.default is dataclasses.MISSING or rng.random() < 0.7
-    }
 
 
 @pytest.mark.parametrize("load", [load_request_schema, load_response_schema])

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.bounds.requests import AUTO_CREATED_TOPICS
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS, KRAFT_LOG
@@ -15,14 +15,31 @@ from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, check_topic_name
 from aquifer_broker.handlers.metadata_cache import MetadataCache, partition_entry
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.requests import (
+    ApiVersionsRequest,
+    DescribeClusterRequest,
+    DescribeTopicPartitionsRequest,
+    MetadataRequest,
+    MetadataRequestTopic,
+)
+from aquifer_broker.protocol.messages.responses import (
+    ApiVersionsResponse,
+    DescribeClusterBroker,
+    DescribeClusterResponse,
+    DescribeTopicPartitionsResponse,
+    DescribeTopicPartitionsResponsePartition,
+    DescribeTopicPartitionsResponseTopic,
+    MetadataResponse,
+    MetadataResponseBroker,
+    MetadataResponseTopic,
+)
 from aquifer_broker.protocol.versions import (
     ADVERTISED_MIN_VERSIONS,
     FEATURES,
     FEATURES_EPOCH,
     SUPPORTED,
 )
-from aquifer_broker.protocol.writer import Encoded
 
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _BROKERS_ENDPOINT: Final = 1
@@ -34,7 +51,7 @@ _Shown = list[Sequence[int]]
 class ApiVersionsHandler:
     """Handles ApiVersions v0 to v4."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[ApiVersionsRequest]) -> ApiVersionsResponse:
         """Lists the version table."""
         error, call.client.asked_versions = ErrorCode.none, True
         if call.version >= 3:
@@ -74,7 +91,7 @@ class MetadataHandler:
         self._cache = MetadataCache(services.view)
         self._unlisted: tuple[int, set[int]] = (-1, set())
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[MetadataRequest]) -> MetadataResponse:
         """Describes brokers and topics; unknown topics are created when both sides allow it."""
         view = self._services.view
         while True:
@@ -93,7 +110,7 @@ class MetadataHandler:
             "error_code": ErrorCode.none,
         }
 
-    def _brokers(self, listener: str, shown: _Shown) -> list[dict[str, Any]]:
+    def _brokers(self, listener: str, shown: _Shown) -> list[MetadataResponseBroker]:
         """The live brokers or, if every lease has expired, this one.
 
         librdkafka forgets the brokers that a response omits, and does not reconnect if none is left.
@@ -102,13 +119,13 @@ class MetadataHandler:
         if unlisted := self._idle_held_back():
             unlisted = unlisted.difference(*shown)
         entries = [
-            broker_entry(broker, listener)
+            _broker_entry(broker, listener)
             for broker in view.live_brokers()
             if broker.broker_id not in unlisted
         ]
         own = view.brokers.get(self._services.config.node_id)
         if not any(entries) and own is not None:
-            entries = [broker_entry(own, listener)]
+            entries = [_broker_entry(own, listener)]
         return [entry for entry in entries if entry is not None]
 
     def _idle_held_back(self) -> set[int]:
@@ -128,7 +145,9 @@ class MetadataHandler:
             self._unlisted = view.version, ids
         return self._unlisted[1]
 
-    async def _topics(self, call: Call, shown: _Shown) -> list[dict[str, Any]]:
+    async def _topics(
+        self, call: Call[MetadataRequest], shown: _Shown
+    ) -> list[MetadataResponseTopic]:
         requested, allows = call.body.topics, call.allows_topic or (lambda _: True)
         if requested is None or (call.version == 0 and not requested):
             return await self._describe_all(call, allows, shown)
@@ -136,14 +155,12 @@ class MetadataHandler:
         if (wait_for_topics := self._services.wait_for_topics) is not None:
             missing = await self._missing(call)
             await wait_for_topics(list(filter(allows, missing[: AUTO_CREATED_TOPICS.most])))
-        elif self._services.config.auto_create_topics and getattr(
-            call.body, "allow_auto_topic_creation", True
-        ):
+        elif self._services.config.auto_create_topics and call.body.allow_auto_topic_creation:
             errors = await self._create_missing(call, allows)
         described: set[KafkaUuid] = set()
         entries = []
         for named in requested:
-            if (topic := self._services.topic_of(named)) is None:
+            if (topic := self._services.find_topic(named.topic_key)) is None:
                 entries.append(self._unknown(named, errors))
             elif topic.topic_id not in described:  # it may be named once by name and once by id
                 described.add(topic.topic_id)
@@ -153,7 +170,7 @@ class MetadataHandler:
 
     async def _describe_all(
         self, call: Call, allows: Callable[[str], bool], shown: _Shown
-    ) -> list[dict[str, Any]]:
+    ) -> list[MetadataResponseTopic]:
         entries = []
         for topic in tuple(self._services.view.topics.values()):
             if allows(topic.name):
@@ -161,22 +178,24 @@ class MetadataHandler:
             await call.pace.pause()
         return entries
 
-    async def _missing(self, call: Call) -> list[str]:
+    async def _missing(self, call: Call[MetadataRequest]) -> list[str]:
         """Returns the valid names of the requested topics that the view lacks."""
         missing: list[str] = []
 
-        def note(requested: Any) -> None:
-            name = requested.name
+        def note(requested: MetadataRequestTopic) -> None:
             # Kafka reports its metadata log as unknown, not as refused.
-            is_wanted = name and name != KRAFT_LOG and self._services.topic_of(requested) is None
-            if is_wanted and not check_topic_name(name):
+            if not (name := requested.name) or name == KRAFT_LOG:
+                return
+            if self._services.find_topic(requested.topic_key) is None and not check_topic_name(
+                name
+            ):
                 missing.append(name)
 
-        await call.pace.map(note, call.body.topics)
+        await call.pace.map(note, call.body.topics or ())
         return missing
 
     async def _create_missing(
-        self, call: Call, allows: Callable[[str], bool]
+        self, call: Call[MetadataRequest], allows: Callable[[str], bool]
     ) -> dict[str, ErrorCode]:
         """Creates the unknown topics, and returns their errors.
 
@@ -188,28 +207,37 @@ class MetadataHandler:
             errors |= await self._creation.create_automatically(first, call)
         return errors
 
-    def _unknown(self, requested: Any, errors: dict[str, ErrorCode]) -> dict[str, Any]:
-        topic_id = getattr(requested, "topic_id", None)
+    def _unknown(
+        self, requested: MetadataRequestTopic, errors: dict[str, ErrorCode]
+    ) -> MetadataResponseTopic:
+        # Kafka sent an empty name for an unknown id until names became nullable in v12.
+        name, topic_id = requested.name or "", requested.topic_id
         if topic_id is not None:
             error = ErrorCode.unknown_topic_id
-        elif check_topic_name(requested.name or ""):
+        elif check_topic_name(name):
             error = ErrorCode.invalid_topic_exception
         else:
-            error = errors.get(requested.name, ErrorCode.unknown_topic_or_partition)
-        # Kafka sent an empty name for an unknown id until names became nullable in v12.
-        name = requested.name if requested.name is not None else ""
+            error = errors.get(name, ErrorCode.unknown_topic_or_partition)
         return {"error_code": error, "name": name, "topic_id": topic_id, "partitions": ()}
 
-    async def _describe(self, topic: TopicInfo, call: Call, shown: _Shown) -> dict[str, Any]:
+    async def _describe(self, topic: TopicInfo, call: Call, shown: _Shown) -> MetadataResponseTopic:
         described = await self._cache.partitions(topic, call)
         shown.append(described.leaders)
-        return _topic(topic, described.encoded)
+        return {
+            "error_code": ErrorCode.none,
+            "name": topic.name,
+            "topic_id": topic.topic_id,
+            "is_internal": topic.name in INTERNAL_TOPICS,
+            "partitions": described.encoded,
+        }
 
 
 class DescribeTopicPartitionsHandler(ApiHandler):
     """Serves DescribeTopicPartitions v0 (KIP-966)."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(
+        self, call: Call[DescribeTopicPartitionsRequest]
+    ) -> DescribeTopicPartitionsResponse:
         """Describes one page of partitions, ordered by topic name and partition."""
         view, cursor = self._services.view, call.body.cursor
         named = {topic.name for topic in call.body.topics}
@@ -220,7 +248,7 @@ class DescribeTopicPartitionsHandler(ApiHandler):
             return {"topics": [_failed_topic(name, ErrorCode.invalid_request) for name in named]}
         limit = self._services.config.max_described_partitions
         room = max(1, min(call.body.response_partition_limit, limit))
-        topics: list[dict[str, Any]] = []
+        topics: list[DescribeTopicPartitionsResponseTopic] = []
         for name in sorted(name for name in named or view.topics if name >= first_topic):
             await call.pace.pause()
             if call.allows_topic is not None and not call.allows_topic(name):
@@ -243,9 +271,9 @@ class DescribeTopicPartitionsHandler(ApiHandler):
 
     def _describe(
         self, topic: TopicInfo, page: tuple[PartitionInfo, ...], listener: str
-    ) -> dict[str, Any]:
+    ) -> DescribeTopicPartitionsResponseTopic:
         place = kind_of(topic.configs).placement(self._services.view, topic)
-        partitions = [
+        partitions: list[DescribeTopicPartitionsResponsePartition] = [
             {
                 **partition_entry(self._services.view.brokers, info, listener),
                 "error_code": ErrorCode.none,
@@ -254,30 +282,40 @@ class DescribeTopicPartitionsHandler(ApiHandler):
             }
             for info in map(place, page)
         ]
-        return _topic(topic, partitions)
+        return {
+            "error_code": ErrorCode.none,
+            "name": topic.name,
+            "topic_id": topic.topic_id,
+            "is_internal": topic.name in INTERNAL_TOPICS,
+            "partitions": partitions,
+        }
 
 
 class DescribeClusterHandler(ApiHandler):
     """Handles DescribeCluster v0 to v2."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DescribeClusterRequest]) -> DescribeClusterResponse:
         """Describes brokers as Metadata does, and fenced ones when asked for."""
         view = self._services.view
-        if getattr(call.body, "endpoint_type", _BROKERS_ENDPOINT) != _BROKERS_ENDPOINT:
+        if call.body.endpoint_type != _BROKERS_ENDPOINT:
             return {
                 "error_code": ErrorCode.mismatched_endpoint_type,
                 "error_message": "this is a broker endpoint",
                 "cluster_id": view.cluster_id or "",
                 "brokers": (),
             }
-        fenced_too = getattr(call.body, "include_fenced_brokers", False)
-        brokers = view.brokers.values() if fenced_too else view.live_brokers()
-        entries = []
-        for broker in brokers:
-            entry = broker_entry(broker, call.client.listener)
-            if entry is not None:
-                entry["broker_id"] = entry.pop("node_id")
-                entries.append({**entry, "is_fenced": not broker.alive})
+        brokers = view.brokers.values() if call.body.include_fenced_brokers else view.live_brokers()
+        entries: list[DescribeClusterBroker] = [
+            {
+                "broker_id": broker.broker_id,
+                "host": endpoint.host,
+                "port": endpoint.port,
+                "rack": broker.rack or None,
+                "is_fenced": not broker.alive,
+            }
+            for broker in brokers
+            if (endpoint := broker.endpoint(call.client.listener)) is not None
+        ]
         return {
             "error_code": ErrorCode.none,
             "cluster_id": view.cluster_id or str(KafkaUuid.ZERO),
@@ -288,7 +326,7 @@ class DescribeClusterHandler(ApiHandler):
         }
 
 
-def broker_entry(broker: BrokerInfo, listener: str) -> dict[str, Any] | None:
+def _broker_entry(broker: BrokerInfo, listener: str) -> MetadataResponseBroker | None:
     """A broker as reached through a listener; None: not reachable there."""
     endpoint = broker.endpoint(listener)
     if endpoint is None:
@@ -301,7 +339,7 @@ def broker_entry(broker: BrokerInfo, listener: str) -> dict[str, Any] | None:
     }
 
 
-def _lists_leaders(brokers: Sequence[dict[str, Any]], shown: _Shown) -> bool:
+def _lists_leaders(brokers: Sequence[MetadataResponseBroker], shown: _Shown) -> bool:
     listed = {NO_LEADER, *(broker["node_id"] for broker in brokers)}
     return all(map(listed.issuperset, shown))
 
@@ -312,15 +350,5 @@ def _controller(services: BrokerServices, listed: Sequence[int]) -> int:
     return own if own in listed or not listed else listed[0]
 
 
-def _topic(topic: TopicInfo, partitions: list[dict[str, Any]] | Encoded) -> dict[str, Any]:
-    return {
-        "error_code": ErrorCode.none,
-        "name": topic.name,
-        "topic_id": topic.topic_id,
-        "is_internal": topic.name in INTERNAL_TOPICS,
-        "partitions": partitions,
-    }
-
-
-def _failed_topic(name: str, code: ErrorCode) -> dict[str, Any]:
+def _failed_topic(name: str, code: ErrorCode) -> DescribeTopicPartitionsResponseTopic:
     return {"error_code": code, "name": name, "topic_id": None, "partitions": ()}

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
@@ -18,6 +18,7 @@ from aquifer_broker.cluster.topic_kind import BrokerChange, kind_of
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.protocol.codec import array_element_encoder, join_array
 from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.responses import MetadataResponsePartition
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.protocol.writer import Encoded
 
@@ -158,7 +159,7 @@ class MetadataCache:
 
 def partition_entry(
     brokers: Mapping[int, BrokerInfo], partition: PartitionInfo, listener: str
-) -> dict[str, Any]:
+) -> MetadataResponsePartition:
     """A partition as the clients of a listener see it."""
     leader = brokers.get(partition.leader)
     error = ErrorCode.none

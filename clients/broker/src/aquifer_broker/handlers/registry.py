@@ -2,7 +2,6 @@
 
 from functools import partial
 
-from aquifer_broker.coordination.assigned.values import GroupType
 from aquifer_broker.handlers import metadata
 from aquifer_broker.handlers.admin import configs, controller, leadership, log_dirs, topics
 from aquifer_broker.handlers.admin.acls import AclHandlers
@@ -25,7 +24,7 @@ from aquifer_broker.handlers.groups.admin import (
     DescribeGroupsHandler,
     ListGroupsHandler,
 )
-from aquifer_broker.handlers.groups.heartbeats import GroupDescribeHandler, GroupHeartbeatHandler
+from aquifer_broker.handlers.groups.heartbeats import GroupDescribeHandlers, GroupHeartbeatHandlers
 from aquifer_broker.handlers.produce.handler import ProduceHandler
 from aquifer_broker.handlers.read_only import refusals
 from aquifer_broker.handlers.services import BrokerServices
@@ -49,11 +48,12 @@ from aquifer_broker.handlers.transactions.handler import (
     WriteTxnMarkersHandler,
 )
 from aquifer_broker.handlers.transactions.producers import InitProducerIdHandler
-from aquifer_broker.protocol.dispatch import Handler
+from aquifer_broker.protocol.dispatch import AnyHandler
+from aquifer_broker.protocol.messages import apis
 from aquifer_broker.protocol.versions import ApiKey
 
 
-def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, Handler]:
+def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, AnyHandler]:
     """One handler for every API of the version table, each behind its authorization rule."""
     sessions = SessionCache(services)
     unguarded = _handlers(services, creation, sessions)
@@ -63,93 +63,107 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
         api_key: authorized(services, api_key, handler) for api_key, handler in unguarded.items()
     }
     # Outside the rules, so that denied requests are delayed too.
-    return {
-        **handlers,
-        ApiKey.PRODUCE: throttled_produce(services, handlers[ApiKey.PRODUCE]),
-        ApiKey.FETCH: partial(
-            sessions.serve, throttled_fetch(services, FetchBackoff(handlers[ApiKey.FETCH]))
-        ),
-        ApiKey.SHARE_FETCH: throttled_share_fetch(services, handlers[ApiKey.SHARE_FETCH]),
-    }
+    produce = throttled_produce(services, handlers[ApiKey.PRODUCE])
+    fetch = throttled_fetch(services, FetchBackoff(handlers[ApiKey.FETCH]))
+    share_fetch = throttled_share_fetch(services, handlers[ApiKey.SHARE_FETCH])
+    handlers.update(
+        [
+            apis.PRODUCE.served_by(produce),
+            apis.FETCH.served_by(partial(sessions.serve, fetch)),
+            apis.SHARE_FETCH.served_by(share_fetch),
+        ]
+    )
+    return handlers
 
 
 def _handlers(
     services: BrokerServices, creation: TopicCreation, sessions: SessionCache
-) -> dict[ApiKey, Handler]:
+) -> dict[ApiKey, AnyHandler]:
     acls, credentials = AclHandlers(services.security), ScramCredentialHandlers(services.security)
     shares, share_offsets = ShareHandlers(services), ShareOffsetsHandlers(services)
     quotas = ClientQuotaHandlers(services.quotas)
-    return {
-        ApiKey.PRODUCE: ProduceHandler(services),
-        ApiKey.FETCH: protecting(services, FetchHandler(services, sessions)),
-        ApiKey.LIST_OFFSETS: LeaderForwarding(services, ListOffsetsHandler(services)),
-        ApiKey.METADATA: metadata.MetadataHandler(services, creation),
-        ApiKey.OFFSET_COMMIT: offsets.OffsetCommitHandler(services),
-        ApiKey.OFFSET_FETCH: offsets.OffsetFetchHandler(services),
-        ApiKey.FIND_COORDINATOR: classic.FindCoordinatorHandler(services),
-        ApiKey.JOIN_GROUP: classic.JoinGroupHandler(services),
-        ApiKey.HEARTBEAT: classic.HeartbeatHandler(services),
-        ApiKey.LEAVE_GROUP: classic.LeaveGroupHandler(services),
-        ApiKey.SYNC_GROUP: classic.SyncGroupHandler(services),
-        ApiKey.DESCRIBE_GROUPS: DescribeGroupsHandler(services),
-        ApiKey.LIST_GROUPS: ListGroupsHandler(services),
-        ApiKey.API_VERSIONS: metadata.ApiVersionsHandler(),
-        ApiKey.CREATE_TOPICS: topics.CreateTopicsHandler(services, creation),
-        ApiKey.DELETE_TOPICS: topics.DeleteTopicsHandler(services),
-        ApiKey.DELETE_RECORDS: LeaderForwarding(services, DeleteRecordsHandler(services)),
-        ApiKey.INIT_PRODUCER_ID: InitProducerIdHandler(services),
-        ApiKey.OFFSET_FOR_LEADER_EPOCH: LeaderForwarding(
-            services, OffsetForLeaderEpochHandler(services)
-        ),
-        ApiKey.ADD_PARTITIONS_TO_TXN: AddPartitionsToTxnHandler(services),
-        ApiKey.ADD_OFFSETS_TO_TXN: AddOffsetsToTxnHandler(services),
-        ApiKey.END_TXN: EndTxnHandler(services),
-        ApiKey.WRITE_TXN_MARKERS: WriteTxnMarkersHandler(services),
-        ApiKey.TXN_OFFSET_COMMIT: TxnOffsetCommitHandler(services),
-        ApiKey.DESCRIBE_CONFIGS: configs.DescribeConfigsHandler(services),
-        ApiKey.ALTER_CONFIGS: configs.AlterConfigsHandler(services),
-        ApiKey.ALTER_REPLICA_LOG_DIRS: log_dirs.AlterReplicaLogDirsHandler(services),
-        ApiKey.DESCRIBE_LOG_DIRS: log_dirs.DescribeLogDirsHandler(services),
-        ApiKey.CREATE_PARTITIONS: topics.CreatePartitionsHandler(services),
-        ApiKey.DELETE_GROUPS: DeleteGroupsHandler(services),
-        ApiKey.UNREGISTER_BROKER: leadership.UnregisterBrokerHandler(services),
-        ApiKey.ELECT_LEADERS: leadership.ElectLeadersHandler(services),
-        ApiKey.INCREMENTAL_ALTER_CONFIGS: configs.IncrementalAlterConfigsHandler(services),
-        ApiKey.ALTER_PARTITION_REASSIGNMENTS: leadership.AlterPartitionReassignmentsHandler(
-            services
-        ),
-        ApiKey.LIST_PARTITION_REASSIGNMENTS: leadership.ListPartitionReassignmentsHandler(services),
-        ApiKey.OFFSET_DELETE: offsets.OffsetDeleteHandler(services),
-        ApiKey.DESCRIBE_QUORUM: controller.DescribeQuorumHandler(services),
-        ApiKey.UPDATE_FEATURES: controller.update_features,
-        ApiKey.ADD_RAFT_VOTER: controller.refuse_voter_change,
-        ApiKey.REMOVE_RAFT_VOTER: controller.refuse_voter_change,
-        ApiKey.DESCRIBE_CLUSTER: metadata.DescribeClusterHandler(services),
-        ApiKey.DESCRIBE_PRODUCERS: DescribeProducersHandler(services),
-        ApiKey.DESCRIBE_TRANSACTIONS: DescribeTransactionsHandler(services),
-        ApiKey.LIST_TRANSACTIONS: ListTransactionsHandler(services),
-        ApiKey.CONSUMER_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.CONSUMER),
-        ApiKey.CONSUMER_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.CONSUMER),
-        ApiKey.LIST_CONFIG_RESOURCES: ListConfigResourcesHandler(services),
-        ApiKey.DESCRIBE_TOPIC_PARTITIONS: metadata.DescribeTopicPartitionsHandler(services),
-        ApiKey.SHARE_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.SHARE),
-        ApiKey.SHARE_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.SHARE),
-        ApiKey.SHARE_FETCH: protecting(services, shares.fetch),
-        ApiKey.SHARE_ACKNOWLEDGE: shares.acknowledge,
-        ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: share_offsets.describe,
-        ApiKey.ALTER_SHARE_GROUP_OFFSETS: share_offsets.alter,
-        ApiKey.DELETE_SHARE_GROUP_OFFSETS: share_offsets.delete,
-        ApiKey.SASL_HANDSHAKE: services.security.authenticator.handshake,
-        ApiKey.SASL_AUTHENTICATE: services.security.authenticator.authenticate,
-        ApiKey.CREATE_DELEGATION_TOKEN: refuse_token_request,
-        ApiKey.RENEW_DELEGATION_TOKEN: refuse_token_request,
-        ApiKey.EXPIRE_DELEGATION_TOKEN: refuse_token_request,
-        ApiKey.DESCRIBE_DELEGATION_TOKEN: refuse_token_request,
-        ApiKey.DESCRIBE_ACLS: acls.describe,
-        ApiKey.CREATE_ACLS: acls.create,
-        ApiKey.DELETE_ACLS: acls.delete,
-        ApiKey.DESCRIBE_CLIENT_QUOTAS: quotas.describe,
-        ApiKey.ALTER_CLIENT_QUOTAS: quotas.alter,
-        ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: credentials.describe,
-        ApiKey.ALTER_USER_SCRAM_CREDENTIALS: credentials.alter,
-    }
+    heartbeats, descriptions = GroupHeartbeatHandlers(services), GroupDescribeHandlers(services)
+    return dict(
+        [
+            apis.PRODUCE.served_by(ProduceHandler(services)),
+            apis.FETCH.served_by(protecting(services, FetchHandler(services, sessions))),
+            apis.LIST_OFFSETS.served_by(LeaderForwarding(services, ListOffsetsHandler(services))),
+            apis.METADATA.served_by(metadata.MetadataHandler(services, creation)),
+            apis.OFFSET_COMMIT.served_by(offsets.OffsetCommitHandler(services)),
+            apis.OFFSET_FETCH.served_by(offsets.OffsetFetchHandler(services)),
+            apis.FIND_COORDINATOR.served_by(classic.FindCoordinatorHandler(services)),
+            apis.JOIN_GROUP.served_by(classic.JoinGroupHandler(services)),
+            apis.HEARTBEAT.served_by(classic.HeartbeatHandler(services)),
+            apis.LEAVE_GROUP.served_by(classic.LeaveGroupHandler(services)),
+            apis.SYNC_GROUP.served_by(classic.SyncGroupHandler(services)),
+            apis.DESCRIBE_GROUPS.served_by(DescribeGroupsHandler(services)),
+            apis.LIST_GROUPS.served_by(ListGroupsHandler(services)),
+            apis.API_VERSIONS.served_by(metadata.ApiVersionsHandler()),
+            apis.CREATE_TOPICS.served_by(topics.CreateTopicsHandler(services, creation)),
+            apis.DELETE_TOPICS.served_by(topics.DeleteTopicsHandler(services)),
+            apis.DELETE_RECORDS.served_by(
+                LeaderForwarding(services, DeleteRecordsHandler(services))
+            ),
+            apis.INIT_PRODUCER_ID.served_by(InitProducerIdHandler(services)),
+            apis.OFFSET_FOR_LEADER_EPOCH.served_by(
+                LeaderForwarding(services, OffsetForLeaderEpochHandler(services))
+            ),
+            apis.ADD_PARTITIONS_TO_TXN.served_by(AddPartitionsToTxnHandler(services)),
+            apis.ADD_OFFSETS_TO_TXN.served_by(AddOffsetsToTxnHandler(services)),
+            apis.END_TXN.served_by(EndTxnHandler(services)),
+            apis.WRITE_TXN_MARKERS.served_by(WriteTxnMarkersHandler(services)),
+            apis.TXN_OFFSET_COMMIT.served_by(TxnOffsetCommitHandler(services)),
+            apis.DESCRIBE_CONFIGS.served_by(configs.DescribeConfigsHandler(services)),
+            apis.ALTER_CONFIGS.served_by(configs.AlterConfigsHandler(services)),
+            apis.ALTER_REPLICA_LOG_DIRS.served_by(log_dirs.AlterReplicaLogDirsHandler(services)),
+            apis.DESCRIBE_LOG_DIRS.served_by(log_dirs.DescribeLogDirsHandler(services)),
+            apis.CREATE_PARTITIONS.served_by(topics.CreatePartitionsHandler(services)),
+            apis.DELETE_GROUPS.served_by(DeleteGroupsHandler(services)),
+            apis.UNREGISTER_BROKER.served_by(leadership.UnregisterBrokerHandler(services)),
+            apis.ELECT_LEADERS.served_by(leadership.ElectLeadersHandler(services)),
+            apis.INCREMENTAL_ALTER_CONFIGS.served_by(
+                configs.IncrementalAlterConfigsHandler(services)
+            ),
+            apis.ALTER_PARTITION_REASSIGNMENTS.served_by(
+                leadership.AlterPartitionReassignmentsHandler(services)
+            ),
+            apis.LIST_PARTITION_REASSIGNMENTS.served_by(
+                leadership.ListPartitionReassignmentsHandler(services)
+            ),
+            apis.OFFSET_DELETE.served_by(offsets.OffsetDeleteHandler(services)),
+            apis.DESCRIBE_QUORUM.served_by(controller.DescribeQuorumHandler(services)),
+            apis.UPDATE_FEATURES.served_by(controller.update_features),
+            apis.ADD_RAFT_VOTER.served_by(controller.refuse_voter_change),
+            apis.REMOVE_RAFT_VOTER.served_by(controller.refuse_voter_change),
+            apis.DESCRIBE_CLUSTER.served_by(metadata.DescribeClusterHandler(services)),
+            apis.DESCRIBE_PRODUCERS.served_by(DescribeProducersHandler(services)),
+            apis.DESCRIBE_TRANSACTIONS.served_by(DescribeTransactionsHandler(services)),
+            apis.LIST_TRANSACTIONS.served_by(ListTransactionsHandler(services)),
+            apis.CONSUMER_GROUP_HEARTBEAT.served_by(heartbeats.consumer),
+            apis.CONSUMER_GROUP_DESCRIBE.served_by(descriptions.consumer),
+            apis.LIST_CONFIG_RESOURCES.served_by(ListConfigResourcesHandler(services)),
+            apis.DESCRIBE_TOPIC_PARTITIONS.served_by(
+                metadata.DescribeTopicPartitionsHandler(services)
+            ),
+            apis.SHARE_GROUP_HEARTBEAT.served_by(heartbeats.share),
+            apis.SHARE_GROUP_DESCRIBE.served_by(descriptions.share),
+            apis.SHARE_FETCH.served_by(protecting(services, shares.fetch)),
+            apis.SHARE_ACKNOWLEDGE.served_by(shares.acknowledge),
+            apis.DESCRIBE_SHARE_GROUP_OFFSETS.served_by(share_offsets.describe),
+            apis.ALTER_SHARE_GROUP_OFFSETS.served_by(share_offsets.alter),
+            apis.DELETE_SHARE_GROUP_OFFSETS.served_by(share_offsets.delete),
+            apis.SASL_HANDSHAKE.served_by(services.security.authenticator.handshake),
+            apis.SASL_AUTHENTICATE.served_by(services.security.authenticator.authenticate),
+            apis.CREATE_DELEGATION_TOKEN.served_by(refuse_token_request),
+            apis.RENEW_DELEGATION_TOKEN.served_by(refuse_token_request),
+            apis.EXPIRE_DELEGATION_TOKEN.served_by(refuse_token_request),
+            apis.DESCRIBE_DELEGATION_TOKEN.served_by(refuse_token_request),
+            apis.DESCRIBE_ACLS.served_by(acls.describe),
+            apis.CREATE_ACLS.served_by(acls.create),
+            apis.DELETE_ACLS.served_by(acls.delete),
+            apis.DESCRIBE_CLIENT_QUOTAS.served_by(quotas.describe),
+            apis.ALTER_CLIENT_QUOTAS.served_by(quotas.alter),
+            apis.DESCRIBE_USER_SCRAM_CREDENTIALS.served_by(credentials.describe),
+            apis.ALTER_USER_SCRAM_CREDENTIALS.served_by(credentials.alter),
+        ]
+    )

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata import internal_topics
 from aquifer_core.cluster_metadata.topology import NO_LEADER, TopicInfo
@@ -35,17 +35,6 @@ from aquifer_broker.transactions.components import Transactions
 
 INTERNAL_TOPICS: Final = internal_topics.INTERNAL_TOPICS
 """Kafka's own topics, which clients may not write to."""
-
-
-def topic_key(requested: object) -> dict[str, Any]:
-    """A topic's id or name, whichever this API version uses."""
-    names = ("topic_id", "name", "topic", "topic_name")
-    return {name: getattr(requested, name) for name in names if hasattr(requested, name)}
-
-
-def name_or_id(requested: object) -> TopicKey:
-    """How an element of any API's request names its topic. An id takes precedence."""
-    return next((key for key in topic_key(requested).values() if key is not None), None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,10 +85,6 @@ class BrokerServices:
     def sender_of(self, call: Call) -> int | None:
         """The id of the broker that sent a request; None for any other client."""
         return self.identity.sender(call.client, call.request.client_id)
-
-    def topic_of(self, requested: object) -> TopicInfo | None:
-        """The topic that an element of any API's request names."""
-        return self.find_topic(name_or_id(requested))
 
     def find_topic(self, key: TopicKey) -> TopicInfo | None:
         """The topic with a name or an id."""

@@ -4,17 +4,24 @@ A throttled request is answered at once, and its connection is muted for the thr
 """
 
 import time
-from collections.abc import Awaitable, Mapping
-from typing import Any, Final
+from collections.abc import Awaitable
+from dataclasses import replace
+from typing import Final
 
 from aquifer_rpc.telemetry import semconv
 from kio.schema.errors import ErrorCode
 from opentelemetry import metrics
 
-from aquifer_broker.handlers.authorization.rules.parts import NextHandler, with_body
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.client import Deferred
-from aquifer_broker.protocol.dispatch import Call, Handler
+from aquifer_broker.protocol.dispatch import Call, Handler, with_body
+from aquifer_broker.protocol.messages.produce import ProduceAnswer
+from aquifer_broker.protocol.messages.requests import (
+    FetchRequest,
+    ProduceRequest,
+    ShareFetchRequest,
+)
+from aquifer_broker.protocol.messages.responses import FetchResponse, ShareFetchResponse
 from aquifer_broker.quotas.limiter import Limiter, Usage
 
 _THROTTLED: Final = metrics.get_meter("aquifer_broker").create_counter(
@@ -22,14 +29,16 @@ _THROTTLED: Final = metrics.get_meter("aquifer_broker").create_counter(
 )
 
 
-def throttled_produce(services: BrokerServices, handler: NextHandler) -> Handler:
+def throttled_produce(
+    services: BrokerServices, handler: Handler[ProduceRequest, ProduceAnswer]
+) -> Handler[ProduceRequest, ProduceAnswer]:
     """Counts the whole request when it starts, so that those pipelined behind it are held back.
 
     Its records are stored.
     """
     limiter = services.quotas.produce
 
-    async def serve(call: Call) -> Any:
+    async def serve(call: Call[ProduceRequest]) -> ProduceAnswer:
         if (usage := _usage(services, limiter, call)) is not None:
             usage.record(call.request.size_bytes)
         throttle_ms = _throttle(call, usage)
@@ -43,11 +52,13 @@ def throttled_produce(services: BrokerServices, handler: NextHandler) -> Handler
     return _if_any_quota(limiter, serve, handler)
 
 
-def throttled_fetch(services: BrokerServices, handler: NextHandler) -> Handler:
+def throttled_fetch(
+    services: BrokerServices, handler: Handler[FetchRequest, FetchResponse]
+) -> Handler[FetchRequest, FetchResponse]:
     """Reads what fits the quota, and at least one batch. A client that is over its quota gets no records."""
     limiter = services.quotas.fetch
 
-    async def serve(call: Call) -> Any:
+    async def serve(call: Call[FetchRequest]) -> FetchResponse:
         if (usage := _usage(services, limiter, call)) is None:
             return await handler(call)
         if not (throttle_ms := _throttle(call, usage)):
@@ -65,15 +76,18 @@ def throttled_fetch(services: BrokerServices, handler: NextHandler) -> Handler:
     return _if_any_quota(limiter, serve, handler)
 
 
-def throttled_share_fetch(services: BrokerServices, handler: NextHandler) -> Handler:
+def throttled_share_fetch(
+    services: BrokerServices, handler: Handler[ShareFetchRequest, ShareFetchResponse]
+) -> Handler[ShareFetchRequest, ShareFetchResponse]:
     """Like `throttled_fetch`, but a throttled request still acknowledges, and acquired records are always sent."""
     limiter = services.quotas.fetch
 
-    async def serve(call: Call) -> Any:
+    async def serve(call: Call[ShareFetchRequest]) -> ShareFetchResponse:
         if (usage := _usage(services, limiter, call)) is None:
             return await handler(call)
         if throttle_ms := _throttle(call, usage):
-            return {**await handler(with_body(call, max_records=0)), "throttle_time": throttle_ms}
+            without_records = with_body(call, replace(call.body, max_records=0))
+            return {**await handler(without_records), "throttle_time": throttle_ms}
         answer = await handler(_within_allowance(call, usage))
         if size_bytes := _record_bytes(answer):
             usage.record(size_bytes)
@@ -82,8 +96,10 @@ def throttled_share_fetch(services: BrokerServices, handler: NextHandler) -> Han
     return _if_any_quota(limiter, serve, handler)
 
 
-def _if_any_quota(limiter: Limiter, limited: NextHandler, unlimited: NextHandler) -> Handler:
-    def serve(call: Call) -> Awaitable[Any]:
+def _if_any_quota[Body, Response](
+    limiter: Limiter, limited: Handler[Body, Response], unlimited: Handler[Body, Response]
+) -> Handler[Body, Response]:
+    def serve(call: Call[Body]) -> Awaitable[Response]:
         return limited(call) if limiter.quotas else unlimited(call)
 
     return serve
@@ -109,14 +125,20 @@ def _throttle(call: Call, usage: Usage | None) -> int:
     return throttle_ms
 
 
-def _within_allowance(call: Call, usage: Usage) -> Call:
+def _within_allowance[Body: (FetchRequest, ShareFetchRequest)](
+    call: Call[Body], usage: Usage
+) -> Call[Body]:
     max_bytes = max(1, usage.allowance_bytes())
-    return with_body(call, max_bytes=max_bytes) if max_bytes < call.body.max_bytes else call
+    if max_bytes >= call.body.max_bytes:
+        return call
+    return with_body(call, replace(call.body, max_bytes=max_bytes))
 
 
-def _record_bytes(answer: Mapping[str, Any]) -> int:
+def _record_bytes(answer: FetchResponse | ShareFetchResponse) -> int:
+    if answer["error_code"]:
+        return 0
     return sum(
-        len(partition.get("records") or b"")
-        for topic in answer.get("responses", ())
+        len(partition["records"] or b"")
+        for topic in answer["responses"]
         for partition in topic["partitions"]
     )

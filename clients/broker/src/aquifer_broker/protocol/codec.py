@@ -25,6 +25,8 @@ from kio.serial.errors import SerialError
 from kio.serial.readers import read_int16
 
 from aquifer_broker.protocol import writer
+from aquifer_broker.protocol.messages import requests
+from aquifer_broker.protocol.messages.request_struct import versioned_class
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 
 _COSTLY: Final = frozenset(
@@ -74,14 +76,14 @@ class LongRequestError(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
-    """A decoded request; `body` is the kio entity of its version."""
+class Request[Body = object]:
+    """A decoded request. Its `body` has the API's class in `messages.requests`."""
 
     api_key: ApiKey
     api_version: int
     correlation_id: int
     client_id: str | None
-    body: Any
+    body: Body
     size_bytes: int
     elements: int = 0
 
@@ -91,7 +93,8 @@ def _request_readers(
     api_key: ApiKey, version: int
 ) -> tuple[Callable[..., Any], Callable[..., Any], Callable[[memoryview, int], Walk]]:
     schema = load_request_schema(api_key, version)
-    return entity_reader(schema.__header_schema__), entity_reader(schema), request_walk(schema)
+    read_body = entity_reader(versioned_class(getattr(requests, schema.__name__), schema))
+    return entity_reader(schema.__header_schema__), read_body, request_walk(schema)
 
 
 def decode(frame: memoryview, quick_elements: int | None = None) -> Request:

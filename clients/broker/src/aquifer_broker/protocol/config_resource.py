@@ -2,6 +2,12 @@
 
 from enum import IntEnum
 
+from aquifer_broker.protocol.messages.requests import (
+    AlterConfigsResource,
+    DescribeConfigsResource,
+    IncrementalAlterConfigsResource,
+)
+
 
 class ResourceType(IntEnum):
     """The supported values of Kafka's `ConfigResource.Type`."""
@@ -10,3 +16,8 @@ class ResourceType(IntEnum):
     BROKER = 4
     BROKER_LOGGER = 8
     GROUP = 32
+
+
+type AlteredResource = AlterConfigsResource | IncrementalAlterConfigsResource
+type RequestedResource = AlteredResource | DescribeConfigsResource
+"""A resource in a request that describes or alters configs."""

@@ -2,9 +2,9 @@
 
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import structlog
 from aquifer_core.bounds.requests import RESPONSE_BYTES, RESPONSE_ELEMENTS
@@ -22,6 +22,8 @@ from aquifer_broker.protocol.codec import (
     decode,
     encode,
 )
+from aquifer_broker.protocol.messages.requests import ProduceRequest
+from aquifer_broker.protocol.messages.responses import ApiVersionsResponse
 from aquifer_broker.protocol.pacing import AbandonedRequestError, Pace, Pacer
 from aquifer_broker.protocol.refusals import refusal
 from aquifer_broker.protocol.repeats import without_repeats
@@ -49,46 +51,63 @@ _ARRAYS: Final = (list, tuple)
 _Header = tuple[ApiKey, int, int]
 """API, version and correlation id."""
 
-Answer = dict[str, Any]
-"""A response in the newest version's field names, see `protocol.entities`."""
-
 
 @dataclass(frozen=True, slots=True)
-class Call[Body = Any]:
+class Call[Body = object]:
     """A request and its client. A handler that selects topics itself must apply `allows_topic`, if set.
 
     A handler that spends more than a few microseconds on each element of a request pauses through `pace`.
     """
 
-    request: Request
+    request: Request[Body]
     client: Client
     allows_topic: Callable[[str], bool] | None = None
     pace: Pace = field(default_factory=Pace.alone)
 
     @property
     def body(self) -> Body:
-        """The kio entity."""
-        body: Body = self.request.body
-        return body
+        return self.request.body
 
     @property
     def version(self) -> int:
         return self.request.api_version
 
 
-class Handler(Protocol):
-    """Handles the requests of one API; None only for Produce with acks=0."""
+def with_body[Body](call: Call[Body], body: Body) -> Call[Body]:
+    """Returns the same call with a changed request."""
+    return replace(call, request=replace(call.request, body=body))
 
-    def __call__(self, call: Call) -> Awaitable[Mapping[str, Any] | Deferred[Any] | None]:
-        """Returns the response. It must not raise for anything that the protocol has an error code for."""
-        ...
+
+type Handler[Body, Response] = Callable[[Call[Body]], Awaitable[Response]]
+"""Answers the requests of one API. It must not raise for anything that has an error code."""
+
+type AnyHandler = Handler[Any, Any]
+"""A handler in a table by API key. `Api.served_by` has checked that its types are those of the API."""
+
+
+class Api[Body, Response]:
+    """An API key with the types of its messages. `messages.apis` has one for each API.
+
+    A table by API key cannot have a type for each entry. So each entry is made by a function that
+    takes an `Api`, and mypy checks the entry there.
+    """
+
+    _invariant: Callable[[Body, Response], tuple[Body, Response]]
+    """Never set. It makes mypy demand exactly these types."""
+
+    def __init__(self, key: ApiKey) -> None:
+        self.key = key
+
+    def served_by(self, handler: Handler[Body, Response]) -> tuple[ApiKey, AnyHandler]:
+        """Returns the entry for a table of handlers."""
+        return self.key, handler
 
 
 class Dispatcher:
     """Implements `protocol.server.Dispatch` over one handler per supported API."""
 
     def __init__(
-        self, handlers: Mapping[ApiKey, Handler], *, response_budget: ResponseBudget
+        self, handlers: Mapping[ApiKey, AnyHandler], *, response_budget: ResponseBudget
     ) -> None:
         """Takes exactly one handler for each API of the version table.
 
@@ -136,7 +155,7 @@ class Dispatcher:
         if request is None:
             request = await pace.in_thread(partial(_decoded, frame))
         api_key = request.api_key
-        if pace.client.is_abandoned and (api_key is not ApiKey.PRODUCE or request.body.acks):
+        if pace.client.is_abandoned and not _expects_no_response(request):
             pace.client.dropped_requests += 1
             return None
         pace.client.dropped_requests = 0
@@ -261,6 +280,10 @@ def _quickly_decoded(frame: memoryview) -> Request | None:
         return None
 
 
+def _expects_no_response(request: Request) -> bool:
+    return isinstance(request.body, ProduceRequest) and request.body.acks == 0
+
+
 def _completed(
     header: _Header, client: Client, started_s: float, answer: Mapping[str, Any]
 ) -> Reply:
@@ -290,7 +313,7 @@ def _room_after(answer: Mapping[str, Any], room: int) -> int:
     return room
 
 
-def _unsupported_api_versions() -> Answer:
+def _unsupported_api_versions() -> ApiVersionsResponse:
     """Version 0 with the range of ApiVersions itself, so that the client can ask again (KIP-511)."""
     supported = SUPPORTED[ApiKey.API_VERSIONS]
     return {

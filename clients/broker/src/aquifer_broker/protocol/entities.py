@@ -1,8 +1,8 @@
 """Message descriptions, which serve every version of an API.
 
-kio has one set of dataclasses per version. A handler describes its response once, as nested mappings
-with kio's field names, times in milliseconds and ids as `KafkaUuid` or `UUID`. The writer leaves out
-what the version asked for does not have.
+kio has one set of dataclasses per version. A handler describes its response once, as the nested
+dictionaries of `messages.responses`. They have kio's field names, times in milliseconds and ids as
+`KafkaUuid` or `UUID`. The writer leaves out what the version asked for does not have.
 """
 
 import dataclasses
@@ -10,11 +10,12 @@ import datetime
 import sys
 import typing
 import uuid
-from typing import Any, Final
+from typing import Any, Final, Protocol, ReadOnly, TypedDict, cast
 
 from aquifer_core.formats.message_shape import without_none
 from aquifer_core.ids import KafkaUuid
 from kio.index import load_response_schema
+from kio.schema.errors import ErrorCode
 from kio.schema.index import api_key_map, schema_name_map
 
 _MILLISECOND: Final = datetime.timedelta(milliseconds=1)
@@ -26,6 +27,50 @@ TopicKey = str | uuid.UUID | None
 
 class Sparse(dict[str, Any]):
     """A description whose missing fields are null, empty or zero, as in Kafka's error responses."""
+
+
+class HasErrorCode(TypedDict):
+    """A response with an error code for the whole request."""
+
+    error_code: ReadOnly[ErrorCode]
+
+
+class ErrorFields(TypedDict):
+    """The two keys with which many responses and their parts report an error."""
+
+    error_code: ErrorCode
+    error_message: str | None
+
+
+class NamesTopic(Protocol):
+    """A struct of a request that names a topic."""
+
+    @property
+    def topic_key(self) -> TopicKey: ...
+
+
+def error_only[Response: HasErrorCode](code: ErrorCode) -> Response:  # type: ignore[type-var]
+    """Returns a response of the type that the caller expects, with nothing but an error code.
+
+    It lacks the other required keys, which the writer fills in as `Sparse` says. So code that may
+    be given such a response checks its error code first, or reads it with `get`.
+    """
+    return cast(Response, Sparse(error_code=code))
+
+
+def no_error() -> ErrorFields:
+    """Returns the keys with which a response, or a part of it, reports success."""
+    return {"error_code": ErrorCode.none, "error_message": None}
+
+
+def description_of(struct: object) -> Any:
+    """Converts a decoded struct to the description from which the writer writes the same fields."""
+    if dataclasses.is_dataclass(struct):
+        fields = dataclasses.fields(struct)
+        return {field.name: description_of(getattr(struct, field.name)) for field in fields}
+    if isinstance(struct, tuple):
+        return [description_of(element) for element in struct]
+    return millis(struct) if isinstance(struct, datetime.timedelta) else struct
 
 
 def millis(duration: datetime.timedelta) -> int:

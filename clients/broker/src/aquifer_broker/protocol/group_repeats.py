@@ -2,23 +2,35 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any
+
+from aquifer_broker.protocol.entities import TopicKey
+from aquifer_broker.protocol.messages.requests import (
+    DescribeShareGroupOffsetsRequestGroup,
+    OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic,
+    OffsetFetchRequestTopics,
+)
+
+type OffsetFetchTopic = OffsetFetchRequestTopic | OffsetFetchRequestTopics
+"""A topic of OffsetFetch, which is another struct from v8 on."""
 
 
-def distinct_groups(groups: Iterable[Any]) -> list[Any]:
+def distinct_groups[Group: (OffsetFetchRequestGroup, DescribeShareGroupOffsetsRequestGroup)](
+    groups: Iterable[Group],
+) -> list[Group]:
     """Each group of OffsetFetch or DescribeShareGroupOffsets once, with all that was asked of it."""
-    by_id: dict[str, list[Any]] = {}
+    by_id: dict[str, list[Group]] = {}
     for group in groups:
         by_id.setdefault(group.group_id, []).append(group)
     return [same[0] if len(same) == 1 else _merged(same) for same in by_id.values()]
 
 
-def distinct_topics(topics: Iterable[Any]) -> list[Any]:
+def distinct_topics(topics: Iterable[OffsetFetchTopic]) -> list[OffsetFetchTopic]:
     """Each topic of an OffsetFetch once, and each of its partitions once."""
-    merged: dict[Any, tuple[Any, dict[int, None]]] = {}
+    merged: dict[TopicKey, tuple[OffsetFetchTopic, dict[int, None]]] = {}
     for topic in topics:
-        key = topic.name if hasattr(topic, "name") else topic.topic_id
-        merged.setdefault(key, (topic, {}))[1].update(dict.fromkeys(topic.partition_indexes))
+        _, indexes = merged.setdefault(topic.topic_key, (topic, {}))
+        indexes.update(dict.fromkeys(topic.partition_indexes))
     return [
         first
         if tuple(once) == first.partition_indexes
@@ -27,7 +39,10 @@ def distinct_topics(topics: Iterable[Any]) -> list[Any]:
     ]
 
 
-def _merged(same: list[Any]) -> Any:
+def _merged[Group: (OffsetFetchRequestGroup, DescribeShareGroupOffsetsRequestGroup)](
+    same: list[Group],
+) -> Group:
     if any(repeat.topics is None for repeat in same):
         return replace(same[0], topics=None)
-    return replace(same[0], topics=tuple(topic for repeat in same for topic in repeat.topics))
+    topics = tuple(topic for repeat in same for topic in repeat.topics or ())
+    return replace(same[0], topics=topics)

@@ -10,6 +10,8 @@ from aquifer_broker.protocol.versions import ApiKey
 
 _Key = Callable[[Any], Hashable]
 
+_TOPIC: Final = attrgetter("topic_key")
+
 
 @dataclass(frozen=True, slots=True)
 class _Names:
@@ -51,17 +53,12 @@ class _Names:
         return replace(same[-1], **{self.inner_field: tuple(inner.values())})
 
 
-def _topic(name_field: str) -> _Key:
-    """The key of a topic in a request: its id if it has one, as in the handlers, and otherwise its name."""
-    return lambda item: getattr(item, "topic_id", None) or getattr(item, name_field, None)
-
-
 _NAMES: Final[Mapping[ApiKey, _Names]] = {
-    ApiKey.FETCH: _Names("topics", _topic("topic"), "partitions", attrgetter("partition")),
-    ApiKey.METADATA: _Names("topics", _topic("name")),
-    ApiKey.DESCRIBE_TOPIC_PARTITIONS: _Names("topics", _topic("name")),
-    ApiKey.DESCRIBE_PRODUCERS: _Names("topics", _topic("name"), "partition_indexes"),
-    ApiKey.DESCRIBE_LOG_DIRS: _Names("topics", _topic("topic"), "partitions"),
+    ApiKey.FETCH: _Names("topics", _TOPIC, "partitions", attrgetter("partition")),
+    ApiKey.METADATA: _Names("topics", _TOPIC),
+    ApiKey.DESCRIBE_TOPIC_PARTITIONS: _Names("topics", _TOPIC),
+    ApiKey.DESCRIBE_PRODUCERS: _Names("topics", _TOPIC, "partition_indexes"),
+    ApiKey.DESCRIBE_LOG_DIRS: _Names("topics", _TOPIC, "partitions"),
     ApiKey.DESCRIBE_CONFIGS: _Names(
         "resources",
         attrgetter("resource_type", "resource_name"),
@@ -71,7 +68,7 @@ _NAMES: Final[Mapping[ApiKey, _Names]] = {
 }
 
 
-def without_repeats(request: Request) -> Request:
+def without_repeats(request: Request[Any]) -> Request:
     """The request with each topic, partition or resource named once."""
     names = _NAMES.get(request.api_key)
     if names is None or not names.has_repeats(items := getattr(request.body, names.field) or ()):

@@ -13,18 +13,19 @@ from aquifer_core.errors import AquiferError, OffsetOutOfRangeError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
-from kio.schema.fetch.v17.request import FetchPartition, FetchRequest
 
 from aquifer_broker.hosting.hosted_partitions import HostedPartitions
 from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.client import Client
-from aquifer_broker.protocol.messages.fetch import (
-    EpochEndOffset,
+from aquifer_broker.protocol.messages.fetch import replica_id_of
+from aquifer_broker.protocol.messages.requests import FetchPartition, FetchRequest
+from aquifer_broker.protocol.messages.responses import (
+    FetchableTopicResponse,
+    FetchEpochEndOffset,
+    FetchPartitionData,
     FetchResponse,
-    PartitionResponse,
-    TopicResponse,
 )
 from aquifer_broker.replication.throttle import ReplicationThrottle
 
@@ -105,13 +106,13 @@ class _Session:
 
 class _Response:
     def __init__(self, max_bytes: int) -> None:
-        self.topics: list[TopicResponse] = []
-        self._partitions: dict[int, list[PartitionResponse]] = {}
+        self.topics: list[FetchableTopicResponse] = []
+        self._partitions: dict[int, list[FetchPartitionData]] = {}
         self.max_bytes = max_bytes
         self.size_bytes = 0
 
-    def add(self, topic_id: UUID | None, partition: int, error: ErrorCode) -> PartitionResponse:
-        added: PartitionResponse = {
+    def add(self, topic_id: UUID | None, partition: int, error: ErrorCode) -> FetchPartitionData:
+        added: FetchPartitionData = {
             "partition_index": partition,
             "error_code": error,
             "high_watermark": -1,
@@ -126,7 +127,7 @@ class _Response:
         partitions.append(added)
         return added
 
-    def add_entry(self, entry: _Entry, error: ErrorCode = ErrorCode.none) -> PartitionResponse:
+    def add_entry(self, entry: _Entry, error: ErrorCode = ErrorCode.none) -> FetchPartitionData:
         added = self.add(entry.topic_id, entry.position.partition, error)
         log = entry.partition.log
         entry.sent_watermarks = log.high_watermark, log.log_start_offset
@@ -177,7 +178,7 @@ class FetchSessions:
         }
 
     def _session_for(self, request: FetchRequest) -> _Session | ErrorCode:
-        replica_id = request.replica_state.replica_id
+        replica_id = replica_id_of(request)
         session = self._sessions.get(replica_id)
         if request.session_epoch <= 0:
             if session is not None:
@@ -203,6 +204,7 @@ class FetchSessions:
                     response.add(topic.topic_id, position.partition, found)
                 else:
                     named[found] = None
+        broker_epoch = request.replica_state.replica_epoch if request.replica_state else -1
         fetched, session.outside_isr = named | session.outside_isr, {}
         for entry in fetched:
             if (rejection := _rejection(session, entry)) is not None:
@@ -210,7 +212,7 @@ class FetchSessions:
                 continue
             entry.partition.record_fetch(
                 session.replica_id,
-                request.replica_state.replica_epoch,
+                broker_epoch,
                 entry.position.fetch_offset,
                 entry.position.log_start_offset,
                 is_synced=entry.is_synced,
@@ -333,7 +335,7 @@ def _is_served(session: _Session, entry: _Entry) -> bool:
     )
 
 
-def _rejection(session: _Session, entry: _Entry) -> ErrorCode | EpochEndOffset | None:
+def _rejection(session: _Session, entry: _Entry) -> ErrorCode | FetchEpochEndOffset | None:
     """The error, or the diverging epoch, of a position that is not a prefix of the leader's local log."""
     log, offset = entry.partition.log, entry.position.fetch_offset
     if not _is_served(session, entry):
@@ -357,7 +359,7 @@ def _range_error(entry: _Entry) -> ErrorCode:
 
 
 def _reject(
-    session: _Session, entry: _Entry, response: _Response, reason: ErrorCode | EpochEndOffset
+    session: _Session, entry: _Entry, response: _Response, reason: ErrorCode | FetchEpochEndOffset
 ) -> None:
     if reason is ErrorCode.offset_out_of_range:
         # The follower starts there, so that it also has the deleted records that await tiering.

@@ -14,8 +14,13 @@ from aquifer_broker.config.keys.oauth_keys import OAUTHBEARER
 from aquifer_broker.config.principals import subject_of
 from aquifer_broker.config.security import SecurityConfig
 from aquifer_broker.protocol.client import ANONYMOUS, Authentication, Client, Reply
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import no_error
+from aquifer_broker.protocol.messages.requests import SaslAuthenticateRequest, SaslHandshakeRequest
+from aquifer_broker.protocol.messages.responses import (
+    SaslAuthenticateResponse,
+    SaslHandshakeResponse,
+)
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.security.cache import AccessCache
 from aquifer_broker.security.users import StaticUsers
@@ -75,11 +80,11 @@ class Authenticator:
         _reject(client, client.principal or ANONYMOUS, reason)
         raise InvalidRequestError(reason)
 
-    async def handshake(self, call: Call) -> Answer:
+    async def handshake(self, call: Call[SaslHandshakeRequest]) -> SaslHandshakeResponse:
         """Starts an authentication, or a repeated one (KIP-368)."""
         client, mechanism = call.client, call.body.mechanism
         if client.listener not in self._users:
-            return Sparse(error_code=ErrorCode.illegal_sasl_state)
+            return {"error_code": ErrorCode.illegal_sasl_state}
         enabled = tuple(self._config.listeners[client.listener].jaas)
         if mechanism not in enabled:
             _reject(client, ANONYMOUS, "the SASL mechanism is not enabled")
@@ -95,7 +100,7 @@ class Authenticator:
             client.sasl = SaslExchange(mechanism, users, self._cache.verifier, is_raw=is_raw)
         return {"error_code": ErrorCode.none, "mechanisms": enabled}
 
-    async def authenticate(self, call: Call) -> Answer:
+    async def authenticate(self, call: Call[SaslAuthenticateRequest]) -> SaslAuthenticateResponse:
         """Processes one token. After a failure the connection is closed.
 
         Raises:
@@ -104,20 +109,22 @@ class Authenticator:
         """
         client, exchange = call.client, call.client.sasl
         if exchange is None:
-            return Sparse(
-                error_code=ErrorCode.illegal_sasl_state,
-                error_message="no SASL handshake is in progress",
-            )
+            return {
+                "error_code": ErrorCode.illegal_sasl_state,
+                "error_message": "no SASL handshake is in progress",
+                "auth_bytes": b"",
+            }
         token = await self._step(client, call.body.auth_bytes)
         if token is None:
             is_oauth = exchange.mechanism == OAUTHBEARER
             usual = "invalid token" if is_oauth else "invalid user name or password"
-            return Sparse(
-                error_code=ErrorCode.sasl_authentication_failed,
-                error_message=f"Authentication failed: {exchange.refusal or usual}",
-            )
+            return {
+                "error_code": ErrorCode.sasl_authentication_failed,
+                "error_message": f"Authentication failed: {exchange.refusal or usual}",
+                "auth_bytes": b"",
+            }
         lifetime_ms = self._lifetime_ms(client, exchange) if exchange.is_complete else None
-        return Sparse(auth_bytes=token, session_lifetime=lifetime_ms or 0)
+        return {**no_error(), "auth_bytes": token, "session_lifetime": lifetime_ms or 0}
 
     async def _step(self, client: Client, token: bytes) -> bytes | None:
         exchange, listener = client.sasl, self._config.listeners[client.listener]

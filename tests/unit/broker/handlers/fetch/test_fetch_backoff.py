@@ -34,8 +34,7 @@ def test_delays(responses, throttle_ms, replica_id, delays):
             asyncio.get_running_loop().time,
         )
         call = SimpleNamespace(
-            body=SimpleNamespace(replica_id=replica_id),
-            version=12,
+            body=SimpleNamespace(replica_id=replica_id, replica_state=None),
             client=Client(host="", port=0, listener=""),
         )
         for _ in responses:

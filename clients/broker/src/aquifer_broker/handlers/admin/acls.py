@@ -2,29 +2,46 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.bounds.access import ACL_COMPARISONS, ACL_MATCHES
 from aquifer_core.cluster_metadata import access
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.handlers.authorization.changes import acl_of
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import ErrorFields, no_error
 from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.protocol.messages.requests import (
+    CreateAclsRequest,
+    DeleteAclsFilter,
+    DeleteAclsRequest,
+    DescribeAclsRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AclDescription,
+    CreateAclsResponse,
+    DeleteAclsFilterResult,
+    DeleteAclsMatchingAcl,
+    DeleteAclsResponse,
+    DescribeAclsResponse,
+)
 from aquifer_broker.security.components import Security
 
 _ANY: Final = 1
 _MATCH: Final = 2
-_DISABLED: Final = Sparse(
-    error_code=ErrorCode.security_disabled,
-    error_message="the broker has no authorizer; set authorizer.class.name",
-)
+_DISABLED: Final[ErrorFields] = {
+    "error_code": ErrorCode.security_disabled,
+    "error_message": "the broker has no authorizer; set authorizer.class.name",
+}
+
+type _Filter = DescribeAclsRequest | DeleteAclsFilter
 
 
-def failure_of(error: AquiferError) -> Answer:
-    """An element of a response with only its error."""
-    return Sparse(error_code=error_code_of(error), error_message=str(error))
+def failure_of(error: AquiferError) -> ErrorFields:
+    """The keys with which a response, or a part of it, reports an error."""
+    return {"error_code": error_code_of(error), "error_message": str(error)}
 
 
 class AclHandlers:
@@ -34,33 +51,22 @@ class AclHandlers:
         self._is_enabled = security.config.authorizes
         self._cache = security.cache
 
-    async def describe(self, call: Call) -> Answer:
+    async def describe(self, call: Call[DescribeAclsRequest]) -> DescribeAclsResponse:
         """Lists the ACLs that match a filter, by resource pattern."""
         if not self._is_enabled:
-            return _DISABLED
+            return {**_DISABLED, "resources": ()}
         try:
             return await asyncio.to_thread(_described, call.body, (await self._cache.latest()).acls)
         except AquiferError as error:
-            return failure_of(error)
+            return {**failure_of(error), "resources": ()}
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: Call[CreateAclsRequest]) -> CreateAclsResponse:
         """Stores the valid ACLs together."""
         if not self._is_enabled:
             return {"results": [_DISABLED for _ in call.body.creations]}
-        acls = [
-            access.Acl(
-                creation.resource_type,
-                creation.resource_name,
-                creation.resource_pattern_type,
-                creation.principal,
-                creation.host,
-                creation.operation,
-                creation.permission_type,
-            )
-            for creation in call.body.creations
-        ]
+        acls = [acl_of(creation) for creation in call.body.creations]
         distinct = dict.fromkeys(acls)
-        failures: dict[access.Acl, Answer] = {}
+        failures: dict[access.Acl, ErrorFields] = {}
         for acl in distinct:
             try:
                 acl.validate()
@@ -72,42 +78,63 @@ class AclHandlers:
             await self._cache.alter(access.AccessChange(added_acls=valid))
         except AquiferError as error:
             failures |= dict.fromkeys(valid, failure_of(error))
-        return {"results": [failures.get(acl, Sparse()) for acl in acls]}
+        return {"results": [failures.get(acl, no_error()) for acl in acls]}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: Call[DeleteAclsRequest]) -> DeleteAclsResponse:
         """Removes the ACLs that match any filter, together."""
         filters = call.body.filters
         if not self._is_enabled:
-            return {"filter_results": [_DISABLED for _ in filters]}
+            return {"filter_results": [{**_DISABLED, "matching_acls": ()} for _ in filters]}
         try:
             stored = (await self._cache.refresh()).acls
             matches = await asyncio.to_thread(_matching_each, filters, stored)
             removed = sorted({acl for found in matches for acl in found})
             await self._cache.alter(access.AccessChange(removed_acls=removed))
         except AquiferError as error:
-            return {"filter_results": [failure_of(error)] * len(filters)}
+            failed: DeleteAclsFilterResult = {**failure_of(error), "matching_acls": ()}
+            return {"filter_results": [failed] * len(filters)}
         return {
             "filter_results": [
-                Sparse(matching_acls=[Sparse(acl._asdict()) for acl in found]) for found in matches
+                {**no_error(), "matching_acls": list(map(_deleted, found))} for found in matches
             ]
         }
 
 
-def _described(wanted: Any, stored: Iterable[access.Acl]) -> Answer:
-    entries: dict[tuple[int, str, int], list[Answer]] = {}
+def _described(wanted: DescribeAclsRequest, stored: Iterable[access.Acl]) -> DescribeAclsResponse:
+    entries: dict[tuple[int, str, int], list[AclDescription]] = {}
     for acl in sorted(_matching(wanted, stored)):
-        entries.setdefault(acl[:3], []).append(
-            dict(zip(access.Acl._fields[3:], acl[3:], strict=True))
-        )
-    return Sparse(
-        resources=[
+        entries.setdefault(acl[:3], []).append(_description(acl))
+    return {
+        **no_error(),
+        "resources": [
             {"resource_type": kind, "resource_name": name, "pattern_type": pattern, "acls": acls}
             for (kind, name, pattern), acls in entries.items()
-        ]
-    )
+        ],
+    }
 
 
-def _matching_each(filters: Sequence[Any], stored: Sequence[access.Acl]) -> list[list[access.Acl]]:
+def _description(acl: access.Acl) -> AclDescription:
+    return {
+        "principal": acl.principal,
+        "host": acl.host,
+        "operation": acl.operation,
+        "permission_type": acl.permission_type,
+    }
+
+
+def _deleted(acl: access.Acl) -> DeleteAclsMatchingAcl:
+    return {
+        **no_error(),
+        "resource_type": acl.resource_type,
+        "resource_name": acl.resource_name,
+        "pattern_type": acl.pattern_type,
+        **_description(acl),
+    }
+
+
+def _matching_each(
+    filters: Sequence[DeleteAclsFilter], stored: Sequence[access.Acl]
+) -> list[list[access.Acl]]:
     """The matches of each filter. One that names a resource or principal searches only their ACLs."""
     by_name: dict[str, list[access.Acl]] = {}
     by_principal: dict[str, list[access.Acl]] = {}
@@ -115,7 +142,7 @@ def _matching_each(filters: Sequence[Any], stored: Sequence[access.Acl]) -> list
         by_name.setdefault(acl.resource_name, []).append(acl)
         by_principal.setdefault(acl.principal, []).append(acl)
 
-    def candidates(wanted: Any) -> Sequence[access.Acl]:
+    def candidates(wanted: DeleteAclsFilter) -> Sequence[access.Acl]:
         choices = [stored]
         if wanted.resource_name_filter is not None and wanted.pattern_type_filter != _MATCH:
             choices.append(by_name.get(wanted.resource_name_filter, ()))
@@ -131,7 +158,7 @@ def _matching_each(filters: Sequence[Any], stored: Sequence[access.Acl]) -> list
     return matches
 
 
-def _matching(wanted: Any, acls: Iterable[access.Acl]) -> list[access.Acl]:
+def _matching(wanted: _Filter, acls: Iterable[access.Acl]) -> list[access.Acl]:
     if (
         wanted.resource_type_filter not in (_ANY, *access.ResourceType)
         or wanted.pattern_type_filter not in (_ANY, _MATCH, *access.PatternType)

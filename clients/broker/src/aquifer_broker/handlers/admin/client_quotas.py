@@ -2,15 +2,27 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.quotas import DEFAULT, QUOTA_TYPES, QuotaChanges, QuotaKey
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin.acls import failure_of
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import ErrorFields, no_error
+from aquifer_broker.protocol.messages.requests import (
+    AlterClientQuotasRequest,
+    AlterClientQuotasRequestEntryData,
+    ComponentData,
+    DescribeClientQuotasRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AlterClientQuotasResponse,
+    DescribeClientQuotasEntityData,
+    DescribeClientQuotasEntryData,
+    DescribeClientQuotasResponse,
+)
 from aquifer_broker.quotas.cache import QuotaCache
 
 _USER: Final = "user"
@@ -30,35 +42,38 @@ class ClientQuotaHandlers:
     def __init__(self, quotas: QuotaCache) -> None:
         self._quotas = quotas
 
-    async def describe(self, call: Call) -> Answer:
+    async def describe(
+        self, call: Call[DescribeClientQuotasRequest]
+    ) -> DescribeClientQuotasResponse:
         """Lists the entities that match a filter, with their quotas."""
         components = call.body.components
         if any(
             component.entity_type not in ("", _USER, _CLIENT_ID, _IP) for component in components
         ):
-            return Sparse(
-                error_code=ErrorCode.unsupported_version,
-                error_message=f"the entity type must be {_USER}, {_CLIENT_ID} or {_IP}",
-            )
+            return {
+                "error_code": ErrorCode.unsupported_version,
+                "error_message": f"the entity type must be {_USER}, {_CLIENT_ID} or {_IP}",
+                "entries": (),
+            }
         try:
             wanted = _filter(components)
             quotas = await self._quotas.latest()
         except AquiferError as error:
-            return failure_of(error)
+            return {**failure_of(error), "entries": ()}
         entries = await asyncio.to_thread(_matching, quotas, wanted, strict=call.body.strict)
-        return Sparse(entries=entries)
+        return {**no_error(), "entries": entries}
 
-    async def alter(self, call: Call) -> Answer:
+    async def alter(self, call: Call[AlterClientQuotasRequest]) -> AlterClientQuotasResponse:
         """Stores the changes of the valid entities together. An entity with an error is left as it is."""
         valid: dict[_Entity, QuotaChanges] = {}
-        results: dict[_Entity, Answer] = {}
+        results: dict[_Entity, ErrorFields] = {}
         for entry in call.body.entries:
             entity = frozenset((part.entity_type, part.entity_name) for part in entry.entity)
             try:
                 if entity in results:
                     valid.pop(entity, None)
                     raise InvalidRequestError("name each entity once per request")
-                valid[entity], results[entity] = _changes(entry), {}
+                valid[entity], results[entity] = _changes(entry), no_error()
             except InvalidRequestError as error:
                 results[entity] = failure_of(error)
         changes = {key: value for quotas in valid.values() for key, value in quotas.items()}
@@ -69,13 +84,13 @@ class ClientQuotaHandlers:
                 results |= dict.fromkeys(valid, failure_of(error))
         return {
             "entries": [
-                Sparse(result, entity=_entity_data(dict(entity)))
+                {**result, "entity": _entity_data(dict(entity))}
                 for entity, result in results.items()
             ]
         }
 
 
-def _filter(components: Sequence[Any]) -> dict[str, str | None]:
+def _filter(components: Sequence[ComponentData]) -> dict[str, str | None]:
     """The wanted name for each entity type: a name, `DEFAULT`, or None for any."""
     wanted: dict[str, str | None] = {}
     for component in components:
@@ -95,8 +110,8 @@ def _filter(components: Sequence[Any]) -> dict[str, str | None]:
 
 def _matching(
     quotas: Mapping[QuotaKey, float], wanted: Mapping[str, str | None], *, strict: bool
-) -> list[Answer]:
-    entries: dict[tuple[str | None, str | None], Answer] = {}
+) -> list[DescribeClientQuotasEntryData]:
+    entries: dict[tuple[str | None, str | None], DescribeClientQuotasEntryData] = {}
     for key, bytes_per_s in quotas.items():
         names = _names(key)
         if (not strict or len(names) == len(wanted)) and all(
@@ -104,11 +119,11 @@ def _matching(
         ):
             entity = _entity_data({kind: name or None for kind, name in names.items()})
             entry = entries.setdefault((key.user, key.client_id), {"entity": entity, "values": []})
-            entry["values"].append({"key": key.quota_type, "value": bytes_per_s})
+            entry["values"] = [*entry["values"], {"key": key.quota_type, "value": bytes_per_s}]
     return list(entries.values())
 
 
-def _changes(entry: Any) -> QuotaChanges:
+def _changes(entry: AlterClientQuotasRequestEntryData) -> QuotaChanges:
     names: dict[str, str] = {}
     for part in entry.entity:
         if part.entity_type not in (_USER, _CLIENT_ID):
@@ -137,5 +152,5 @@ def _names(key: QuotaKey) -> dict[str, str]:
     return {kind: name for kind, name in pairs if name is not None}
 
 
-def _entity_data(names: Mapping[str, str | None]) -> list[Answer]:
+def _entity_data(names: Mapping[str, str | None]) -> list[DescribeClientQuotasEntityData]:
     return [{"entity_type": kind, "entity_name": name} for kind, name in names.items()]

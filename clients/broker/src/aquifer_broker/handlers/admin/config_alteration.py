@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.bounds.stored import CONFIG_CHANGES, CONFIG_KEY, CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
@@ -27,7 +27,7 @@ from aquifer_broker.coordination.group_configs import config_name
 from aquifer_broker.handlers.admin.config_resources import no_topic, resource_type
 from aquifer_broker.handlers.admin.config_sync import SYNC_REMEDY, check_sync, is_sync
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.protocol.config_resource import ResourceType
+from aquifer_broker.protocol.config_resource import AlteredResource, ResourceType
 
 _VIEW_WAIT_S: Final = 2.0
 
@@ -38,7 +38,7 @@ class ConfigAlteration:
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
 
-    def current(self, resource: Any) -> Mapping[str, str]:
+    def current(self, resource: AlteredResource) -> Mapping[str, str]:
         """The current settings.
 
         Raises:
@@ -54,7 +54,7 @@ class ConfigAlteration:
         return topic.configs
 
     async def alter(
-        self, resource: Any, changes: Sequence[ConfigChange], *, validate_only: bool
+        self, resource: AlteredResource, changes: Sequence[ConfigChange], *, validate_only: bool
     ) -> None:
         """Validates the resulting configs, writes them, and waits briefly for this broker to see them."""
         name = resource.resource_name

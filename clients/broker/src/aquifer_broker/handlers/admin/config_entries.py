@@ -4,7 +4,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.bounds.stored import CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
@@ -20,6 +20,7 @@ from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.keys.connection_keys import listener_limit_definition
 from aquifer_broker.config.keys.group_keys import GROUP_DEFINITIONS
 from aquifer_broker.log.config import parse_server_defaults
+from aquifer_broker.protocol.messages.responses import DescribeConfigsResourceResult
 
 
 class _Source(IntEnum):
@@ -70,7 +71,7 @@ def topic_entries(
     wanted: Iterable[str] | None = None,
     *,
     as_given: bool = False,
-) -> list[dict[str, Any]]:
+) -> list[DescribeConfigsResourceResult]:
     """Settings of a topic, from its stored configs; `wanted` None: all.
 
     A value that the cluster has added is reported as the topic's default. With `as_given`, values
@@ -104,7 +105,7 @@ def broker_entries(
     wanted: Iterable[str] | None = None,
     *,
     as_given: bool = False,
-) -> list[dict[str, Any]]:
+) -> list[DescribeConfigsResourceResult]:
     """Settings of this broker: its dynamic ones, those of all brokers, its properties, defaults.
 
     With `as_given`, values keep their spelling, as Kafka reports those of all brokers.
@@ -134,7 +135,7 @@ def broker_entries(
 
 def group_entries(
     config: BrokerConfig, configs: Mapping[str, str], wanted: Container[str] | None
-) -> list[dict[str, Any]]:
+) -> list[DescribeConfigsResourceResult]:
     """Configs of a group; `wanted` None: all."""
     entries = []
     for name, definition in GROUP_DEFINITIONS.items():
@@ -181,7 +182,7 @@ def _canonical(definition: Definition, text: str) -> str | None:
 
 def _entry(
     definition: Definition, layers: list[_Layer], *, read_only: bool, as_given: bool = False
-) -> dict[str, Any]:
+) -> DescribeConfigsResourceResult:
     source, name, value = layers[0]
     if value is not None and not as_given:
         value = _canonical(definition, value)

@@ -1,14 +1,16 @@
 """Resource types of configuration requests, and ListConfigResources."""
 
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin.config_entries import Dynamic
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
-from aquifer_broker.protocol.config_resource import ResourceType
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.config_resource import RequestedResource, ResourceType
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.requests import ListConfigResourcesRequest
+from aquifer_broker.protocol.messages.responses import ListConfigResourcesResponse
 
 _CLIENT_METRICS: Final = 16
 
@@ -16,7 +18,7 @@ _CLIENT_METRICS: Final = 16
 class ListConfigResourcesHandler(ApiHandler):
     """Serves ListConfigResources (KIP-1142). Version 0 lists only client metrics subscriptions."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[ListConfigResourcesRequest]) -> ListConfigResourcesResponse:
         """Lists the resources of the requested types, or of all types."""
         view = self._services.view
         broker_ids = [str(broker.broker_id) for broker in view.live_brokers()]
@@ -27,7 +29,9 @@ class ListConfigResourcesHandler(ApiHandler):
             ResourceType.BROKER: broker_ids,
             ResourceType.TOPIC: list(view.topics),
         }
-        requested = set(getattr(call.body, "resource_types", [_CLIENT_METRICS]) or names)
+        requested = (
+            {_CLIENT_METRICS} if call.version == 0 else set(call.body.resource_types or names)
+        )
         if not requested <= names.keys():
             return {"error_code": ErrorCode.unsupported_version, "config_resources": ()}
         return {
@@ -41,7 +45,7 @@ class ListConfigResourcesHandler(ApiHandler):
         }
 
 
-def resource_type(resource: Any) -> ResourceType:
+def resource_type(resource: RequestedResource) -> ResourceType:
     """The type of a resource of a request.
 
     Raises:

@@ -1,9 +1,9 @@
 """DescribeConfigs, AlterConfigs and IncrementalAlterConfigs."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import structlog
 from aquifer_core.bounds.requests import DESCRIBED_CONFIG_BYTES
@@ -24,9 +24,27 @@ from aquifer_broker.handlers.admin.config_resources import dynamic_of, no_topic,
 from aquifer_broker.handlers.admin.loggers import alter_loggers, logger_entries
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.codec import encode_array
-from aquifer_broker.protocol.config_resource import ResourceType
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.config_resource import AlteredResource, RequestedResource, ResourceType
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.protocol.messages.requests import (
+    AlterConfigsRequest,
+    AlterConfigsResource,
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    IncrementalAlterConfigsAlterableConfig,
+    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AlterConfigsResourceResponse,
+    AlterConfigsResponse,
+    DescribeConfigsResourceResult,
+    DescribeConfigsResponse,
+    DescribeConfigsResult,
+    DescribeConfigsSynonym,
+    IncrementalAlterConfigsResponse,
+)
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.protocol.writer import Encoded
 
@@ -34,81 +52,74 @@ logger = structlog.get_logger(__name__)
 
 _ENTRIES: Final = ("results", "configs")
 
-_Work = Callable[[], Awaitable[Mapping[str, Any]]]
 
-
-async def _outcome(resource: Any, work: _Work) -> dict[str, Any]:
-    """One resource's part of a response, errors included."""
-    base = {
-        "error_code": ErrorCode.none,
-        "error_message": None,
+def _outcome(
+    resource: RequestedResource, error: Exception | None = None
+) -> AlterConfigsResourceResponse:
+    """Returns the keys that name a resource in a response, and report its error if it has one."""
+    code = ErrorCode.none if error is None else error_code_of(error)
+    if code is ErrorCode.unknown_server_error:
+        logger.exception("configs_failed", resource=resource.resource_name)
+    return {
+        "error_code": code,
+        # A longer quote of the input could not be sent, after other resources were changed.
+        "error_message": None if error is None else str(error)[:4_000],
         "resource_type": resource.resource_type,
         "resource_name": resource.resource_name,
     }
-    try:
-        return {**base, **await work()}
-    except Exception as error:
-        code = error_code_of(error)
-        if code is ErrorCode.unknown_server_error:
-            logger.exception("configs_failed", resource=resource.resource_name)
-        # A longer quote of the input could not be sent, after other resources were changed.
-        return {**base, "error_code": code, "error_message": str(error)[:4_000]}
 
 
-async def _alter_each(
-    call: Call, alter: Callable[[Call, Any], Awaitable[None]]
-) -> list[dict[str, Any]]:
-    """Alter resources sequentially; duplicate changes are rejected as ambiguous."""
-    resources = call.body.resources
+async def _alter_each[Resource: AlteredResource](
+    call: Call, resources: Sequence[Resource], alter: Callable[[Resource], Awaitable[None]]
+) -> list[AlterConfigsResourceResponse]:
+    """Alters resources one after another. Repeated changes are rejected as ambiguous."""
     counts = Counter((resource.resource_type, resource.resource_name) for resource in resources)
-
-    async def work(resource: Any) -> Mapping[str, Any]:
-        twice = counts[resource.resource_type, resource.resource_name] > 1
-        what = f"{resource.resource_name!r}" if twice else _named_twice(resource.configs)
-        if what is not None:
-            raise InvalidRequestError(f"{what} appears twice in the request")
-        await alter(call, resource)
-        return {}
-
     outcomes = []
     for resource in resources:
-        outcomes.append(await _outcome(resource, partial(work, resource)))
+        try:
+            twice = counts[resource.resource_type, resource.resource_name] > 1
+            what = f"{resource.resource_name!r}" if twice else _config_named_twice(resource)
+            if what is not None:
+                raise InvalidRequestError(f"{what} appears twice in the request")
+            await alter(resource)
+            outcomes.append(_outcome(resource))
+        except Exception as error:
+            outcomes.append(_outcome(resource, error))
         await call.pace.pause()
     return outcomes
 
 
-def _named_twice(configs: Sequence[Any]) -> str | None:
-    counts = Counter(config.name for config in configs)
+def _config_named_twice(resource: AlteredResource) -> str | None:
+    counts = Counter(config.name for config in resource.configs)
     return next((name for name, count in counts.items() if count > 1), None)
 
 
 class DescribeConfigsHandler(ApiHandler):
     """Handles DescribeConfigs v1 to v4."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DescribeConfigsRequest]) -> DescribeConfigsResponse:
         """Describes each resource. Once the response is at its size limit, the rest get that error."""
         # Most topics have the same configs, and a tool may ask for tens of thousands.
         by_content: dict[Hashable, Encoded] = {}
         size_bytes = 0
-
-        async def describe(resource: Any) -> Mapping[str, Any]:
-            nonlocal size_bytes
-            DESCRIBED_CONFIG_BYTES.check(size_bytes)
-            content = self._content(resource)
-            if content not in by_content:
-                by_content[content] = encode_array(
-                    ApiKey.DESCRIBE_CONFIGS, call.version, _ENTRIES, self._entries(call, resource)
-                )
-            size_bytes += len(by_content[content])
-            return {"configs": by_content[content]}
-
-        results = []
+        results: list[DescribeConfigsResult] = []
         for resource in call.body.resources:
-            results.append({"configs": (), **await _outcome(resource, partial(describe, resource))})
+            try:
+                DESCRIBED_CONFIG_BYTES.check(size_bytes)
+                content = self._content(resource)
+                if content not in by_content:
+                    entries = self._entries(call, resource)
+                    by_content[content] = encode_array(
+                        ApiKey.DESCRIBE_CONFIGS, call.version, _ENTRIES, entries
+                    )
+                size_bytes += len(by_content[content])
+                results.append({**_outcome(resource), "configs": by_content[content]})
+            except Exception as error:
+                results.append({**_outcome(resource, error), "configs": ()})
             await call.pace.pause()
         return {"results": results}
 
-    def _content(self, resource: Any) -> Hashable:
+    def _content(self, resource: DescribeConfigsResource) -> Hashable:
         """A key that is equal for resources that have equal entries."""
         kind, name = resource_type(resource), resource.resource_name
         if kind is ResourceType.GROUP:
@@ -119,20 +130,26 @@ class DescribeConfigsHandler(ApiHandler):
             return kind, name
         return kind, frozenset(configs.items()), resource.configuration_keys
 
-    def _entries(self, call: Call, resource: Any) -> list[dict[str, Any]]:
+    def _entries(
+        self, call: Call[DescribeConfigsRequest], resource: DescribeConfigsResource
+    ) -> list[DescribeConfigsResourceResult]:
         entries = self._all_entries(resource)
         for entry in entries:
-            if not getattr(call.body, "include_synonyms", False):
+            if not call.body.include_synonyms:
                 entry["synonyms"] = ()
-            if not getattr(call.body, "include_documentation", False):
+            if not call.body.include_documentation:
                 entry["documentation"] = None
-            for setting in (entry, *entry["synonyms"]):
+            settings: list[DescribeConfigsResourceResult | DescribeConfigsSynonym]
+            settings = [entry, *entry["synonyms"]]
+            for setting in settings:
                 # Stored by 0.2.0: a value that is too long for a string of DescribeConfigs v0 to v3.
                 if call.version < 4 and size_of(setting["value"] or "") > CONFIG_VALUE.most:
                     setting["value"] = None
         return entries
 
-    def _all_entries(self, resource: Any) -> list[dict[str, Any]]:
+    def _all_entries(
+        self, resource: DescribeConfigsResource
+    ) -> list[DescribeConfigsResourceResult]:
         wanted = frozenset(resource.configuration_keys or ()) or None
         config = self._services.config
         if resource_type(resource) is ResourceType.GROUP:
@@ -163,11 +180,17 @@ class IncrementalAlterConfigsHandler:
         self._services = services
         self._alteration = ConfigAlteration(services)
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(
+        self, call: Call[IncrementalAlterConfigsRequest]
+    ) -> IncrementalAlterConfigsResponse:
         """Alters each resource atomically."""
-        return {"responses": await _alter_each(call, self._alter)}
+        return {
+            "responses": await _alter_each(call, call.body.resources, partial(self._alter, call))
+        }
 
-    async def _alter(self, call: Call, resource: Any) -> None:
+    async def _alter(
+        self, call: Call[IncrementalAlterConfigsRequest], resource: IncrementalAlterConfigsResource
+    ) -> None:
         changes = await call.pace.map(_change, resource.configs)
         if resource_type(resource) is ResourceType.BROKER_LOGGER:
             _check_asked(self._services, resource.resource_name)
@@ -182,11 +205,15 @@ class AlterConfigsHandler:
     def __init__(self, services: BrokerServices) -> None:
         self._alteration = ConfigAlteration(services)
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[AlterConfigsRequest]) -> AlterConfigsResponse:
         """Replaces each resource's configs atomically."""
-        return {"responses": await _alter_each(call, self._replace)}
+        return {
+            "responses": await _alter_each(call, call.body.resources, partial(self._replace, call))
+        }
 
-    async def _replace(self, call: Call, resource: Any) -> None:
+    async def _replace(
+        self, call: Call[AlterConfigsRequest], resource: AlterConfigsResource
+    ) -> None:
         if resource_type(resource) is ResourceType.BROKER_LOGGER:
             raise InvalidRequestError("change loggers with IncrementalAlterConfigs")
         given = {config.name: config.value for config in resource.configs}
@@ -200,7 +227,7 @@ class AlterConfigsHandler:
         await self._alteration.alter(resource, changes, validate_only=call.body.validate_only)
 
 
-def _change(requested: Any) -> ConfigChange:
+def _change(requested: IncrementalAlterConfigsAlterableConfig) -> ConfigChange:
     try:
         operation = ConfigOperation(requested.config_operation)
     except ValueError:

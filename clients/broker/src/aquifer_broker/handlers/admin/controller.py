@@ -1,13 +1,30 @@
 """The APIs for Kafka's KRaft controllers: their quorum, and feature levels."""
 
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.text.escaping import shortened
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import ApiHandler
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import no_error
+from aquifer_broker.protocol.messages.requests import (
+    AddRaftVoterRequest,
+    DescribeQuorumRequest,
+    FeatureUpdateKey,
+    RemoveRaftVoterRequest,
+    UpdateFeaturesRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AddRaftVoterResponse,
+    DescribeQuorumListener,
+    DescribeQuorumNode,
+    DescribeQuorumReplicaState,
+    DescribeQuorumResponse,
+    DescribeQuorumResponsePartitionData,
+    DescribeQuorumResponseTopicData,
+    UpdateFeaturesResponse,
+)
 from aquifer_broker.protocol.versions import DISABLED_FEATURES, FEATURES
 
 _METADATA_LOG: Final = ("__cluster_metadata", [0])
@@ -25,39 +42,42 @@ class DescribeQuorumHandler(ApiHandler):
     lags. The leader is this broker, which Metadata names as the controller.
     """
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DescribeQuorumRequest]) -> DescribeQuorumResponse:
         """Describes the quorum. Offsets are the newest version of the cluster's metadata that this broker has seen."""
         asked = [
             (topic.topic_name, [partition.partition_index for partition in topic.partitions])
             for topic in call.body.topics
         ]
         if asked != [_METADATA_LOG]:
-            topics = [
+            topics: list[DescribeQuorumResponseTopicData] = [
                 {"topic_name": name, "partitions": await call.pace.map(_unknown, indexes)}
                 for name, indexes in asked
             ]
-            return Sparse(topics=topics)
+            return {**no_error(), "topics": topics, "nodes": ()}
         view, leader_id = self._services.view, self._services.config.node_id
         others = [broker.broker_id for broker in view.live_brokers(but=leader_id)]
         voters = [
             self._voter(leader_id, self._services.clock.now_ms()),
             *(self._voter(broker_id, _UNKNOWN_TIME) for broker_id in others),
         ]
-        partition = Sparse(
-            partition_index=0,
-            leader_id=leader_id,
-            leader_epoch=_LEADER_EPOCH,
-            high_watermark=view.version,
-            current_voters=voters,
-        )
-        return Sparse(
-            topics=[{"topic_name": _METADATA_LOG[0], "partitions": [partition]}],
-            nodes=[
+        partition: DescribeQuorumResponsePartitionData = {
+            **no_error(),
+            "partition_index": 0,
+            "leader_id": leader_id,
+            "leader_epoch": _LEADER_EPOCH,
+            "high_watermark": view.version,
+            "current_voters": voters,
+            "observers": (),
+        }
+        return {
+            **no_error(),
+            "topics": [{"topic_name": _METADATA_LOG[0], "partitions": [partition]}],
+            "nodes": [
                 self._node(broker_id, call.client.listener) for broker_id in (leader_id, *others)
             ],
-        )
+        }
 
-    def _voter(self, broker_id: int, time_ms: int) -> dict[str, Any]:
+    def _voter(self, broker_id: int, time_ms: int) -> DescribeQuorumReplicaState:
         return {
             "replica_id": broker_id,
             "replica_directory_id": None,
@@ -66,11 +86,11 @@ class DescribeQuorumHandler(ApiHandler):
             "last_caught_up_timestamp": time_ms,
         }
 
-    def _node(self, broker_id: int, listener: str) -> dict[str, Any]:
+    def _node(self, broker_id: int, listener: str) -> DescribeQuorumNode:
         """Describes a voter's addresses. As in Metadata, a client learns only the addresses of its own listener."""
         broker = self._services.view.brokers.get(broker_id)
         endpoints = broker.endpoints if broker else ()
-        listeners = [
+        listeners: list[DescribeQuorumListener] = [
             {"name": listener.upper(), "host": endpoint.host, "port": endpoint.port}
             for endpoint in endpoints
             if endpoint.listener == listener
@@ -78,34 +98,49 @@ class DescribeQuorumHandler(ApiHandler):
         return {"node_id": broker_id, "listeners": listeners}
 
 
-async def update_features(call: Call) -> Answer:
+async def update_features(call: Call[UpdateFeaturesRequest]) -> UpdateFeaturesResponse:
     """Serves UpdateFeatures v0 to v2. Levels are fixed, so only a request for the current ones succeeds."""
     updates = call.body.feature_updates
     if problem := next(filter(None, await call.pace.map(_problem, updates)), None):
-        return Sparse(error_code=ErrorCode.invalid_update_version, error_message=problem)
+        return {
+            "error_code": ErrorCode.invalid_update_version,
+            "error_message": problem,
+            "results": (),
+        }
     names = dict.fromkeys(update.feature for update in updates)
-    return Sparse(results=[Sparse(feature=name) for name in names])
+    return {**no_error(), "results": [{**no_error(), "feature": name} for name in names]}
 
 
-async def refuse_voter_change(call: Call) -> Answer:
+async def refuse_voter_change(
+    call: Call[AddRaftVoterRequest | RemoveRaftVoterRequest],
+) -> AddRaftVoterResponse:
     """Answers AddRaftVoter and RemoveRaftVoter as Kafka does at `kraft.version` 0."""
     del call
-    return Sparse(
-        error_code=ErrorCode.unsupported_version,
-        error_message="the voters are the live brokers; start or stop a broker to change them",
-    )
+    return {
+        "error_code": ErrorCode.unsupported_version,
+        "error_message": "the voters are the live brokers; start or stop a broker to change them",
+    }
 
 
-def _unknown(partition_index: int) -> Answer:
-    return Sparse(partition_index=partition_index, error_code=ErrorCode.unknown_topic_or_partition)
+def _unknown(partition_index: int) -> DescribeQuorumResponsePartitionData:
+    return {
+        "partition_index": partition_index,
+        "error_code": ErrorCode.unknown_topic_or_partition,
+        "error_message": None,
+        "leader_id": 0,
+        "leader_epoch": 0,
+        "high_watermark": 0,
+        "current_voters": (),
+        "observers": (),
+    }
 
 
-def _problem(update: Any) -> str | None:
+def _problem(update: FeatureUpdateKey) -> str | None:
     level = _LEVELS.get(update.feature)
     if level is None:
         return f"feature {shortened(update.feature)} does not exist"
     if update.max_version_level != level:
         return f"{update.feature} is fixed at level {level} in this release of Aquifer"
-    if getattr(update, "upgrade_type", 1) not in _UPGRADE_TYPES:
+    if update.upgrade_type not in _UPGRADE_TYPES:
         return f"upgrade type {update.upgrade_type} does not exist"
     return None

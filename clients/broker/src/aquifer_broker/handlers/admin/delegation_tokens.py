@@ -6,12 +6,12 @@ They are advertised because franz-go, and with it Redpanda Console, takes a brok
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.protocol.client import ANONYMOUS
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import HasErrorCode, error_only
 
 
-async def refuse_token_request(call: Call) -> Answer:
+async def refuse_token_request[Response: HasErrorCode](call: Call) -> Response:
     """Tokens are disabled, and a client without an identity may not even ask."""
     if call.client.principal in (None, ANONYMOUS):
-        return Sparse(error_code=ErrorCode.delegation_token_request_not_allowed)
-    return Sparse(error_code=ErrorCode.delegation_token_auth_disabled)
+        return error_only(ErrorCode.delegation_token_request_not_allowed)
+    return error_only(ErrorCode.delegation_token_auth_disabled)

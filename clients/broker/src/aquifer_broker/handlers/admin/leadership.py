@@ -2,9 +2,9 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, PartitionResult
 from aquifer_core.errors import (
@@ -17,9 +17,22 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import ErrorFields, millis, no_error
 from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.protocol.messages.requests import (
+    AlterPartitionReassignmentsRequest,
+    ElectLeadersRequest,
+    ListPartitionReassignmentsRequest,
+    UnregisterBrokerRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AlterPartitionReassignmentsResponse,
+    ElectLeadersResponse,
+    ListPartitionReassignmentsResponse,
+    OngoingPartitionReassignment,
+    UnregisterBrokerResponse,
+)
 
 _PREFERRED: Final = 0
 _UNCLEAN: Final = 1
@@ -32,15 +45,14 @@ _NO_TOPIC: Final = PartitionResult(
 )
 
 _Key = tuple[str, int]
-_Entry = dict[str, Any]
 
 
 class ElectLeadersHandler(ApiHandler):
     """Serves ElectLeaders v0 to v2."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[ElectLeadersRequest]) -> ElectLeadersResponse:
         """Elects for the named partitions or, without a list, for all that need it."""
-        election_type = getattr(call.body, "election_type", _PREFERRED)
+        election_type = call.body.election_type
         if election_type not in (_PREFERRED, _UNCLEAN):
             return {"error_code": ErrorCode.invalid_request, "replica_election_results": ()}
         unclean = election_type == _UNCLEAN
@@ -67,8 +79,13 @@ class ElectLeadersHandler(ApiHandler):
         return {
             "error_code": ErrorCode.none,
             "replica_election_results": [
-                {"topic": topic, "partition_result": partitions}
-                for topic, partitions in _by_topic(entries, "partition_id").items()
+                {
+                    "topic": topic,
+                    "partition_result": [
+                        {"partition_id": number, **entry} for number, entry in partitions
+                    ],
+                }
+                for topic, partitions in _by_topic(entries)
             ],
         }
 
@@ -76,9 +93,11 @@ class ElectLeadersHandler(ApiHandler):
 class AlterPartitionReassignmentsHandler(ApiHandler):
     """Serves AlterPartitionReassignments v0 and v1."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(
+        self, call: Call[AlterPartitionReassignmentsRequest]
+    ) -> AlterPartitionReassignmentsResponse:
         """Starts or replaces reassignments; null replicas cancel one."""
-        may_resize = getattr(call.body, "allow_replication_factor_change", True)
+        may_resize = call.body.allow_replication_factor_change
         targets = {
             (topic.name, partition.partition_index): partition.replicas
             for topic in call.body.topics
@@ -101,17 +120,22 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
             entries[key] = _reassignment_entry(result, cancelling=targets[key] is None)
             await call.pace.pause()
         return {
-            **_entry(ErrorCode.none),
+            **no_error(),
             "allow_replication_factor_change": may_resize,
             "responses": [
-                {"name": topic, "partitions": partitions}
-                for topic, partitions in _by_topic(entries, "partition_index").items()
+                {
+                    "name": topic,
+                    "partitions": [
+                        {"partition_index": number, **entry} for number, entry in partitions
+                    ],
+                }
+                for topic, partitions in _by_topic(entries)
             ],
         }
 
     def _answer_here(
         self, call: Call, key: _Key, target: Sequence[int] | None, may_resize: bool
-    ) -> _Entry | None:
+    ) -> ErrorFields | None:
         """Answers what needs no metadata service.
 
         A partition without replicas accepts those that it shows, so tools can repeat them.
@@ -130,7 +154,7 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
                 for listener in (call.client.listener, "")
             )
             is_shown = any(place(info).replicas == tuple(target) for place in places)
-            return _entry(ErrorCode.none) if is_shown and kind.is_diskless else None
+            return no_error() if is_shown and kind.is_diskless else None
         if not may_resize and len(target) != info.replication_factor:
             return _entry(
                 ErrorCode.invalid_replication_factor,
@@ -142,26 +166,24 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
 class ListPartitionReassignmentsHandler(ApiHandler):
     """Serves ListPartitionReassignments v0."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(
+        self, call: Call[ListPartitionReassignmentsRequest]
+    ) -> ListPartitionReassignmentsResponse:
         """Lists the ongoing reassignments of the named partitions, or of all."""
         topics = call.body.topics
         named = {
             (topic.name, number) for topic in topics or () for number in topic.partition_indexes
         }
-        entries = {
-            (topic.name, info.partition): {
-                "replicas": info.replicas,
-                "adding_replicas": info.adding_replicas,
-                "removing_replicas": info.removing_replicas,
-            }
+        ongoing = {
+            (topic.name, info.partition): info
             for topic, info in self._services.view.partitions()
             if info.target_replicas and (topics is None or (topic.name, info.partition) in named)
         }
         return {
-            **_entry(ErrorCode.none),
+            **no_error(),
             "topics": [
-                {"name": topic, "partitions": partitions}
-                for topic, partitions in _by_topic(entries, "partition_index").items()
+                {"name": topic, "partitions": [_ongoing(info) for _, info in partitions]}
+                for topic, partitions in _by_topic(ongoing)
             ],
         }
 
@@ -169,7 +191,7 @@ class ListPartitionReassignmentsHandler(ApiHandler):
 class UnregisterBrokerHandler(ApiHandler):
     """Serves UnregisterBroker v0."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[UnregisterBrokerRequest]) -> UnregisterBrokerResponse:
         """Removes a decommissioned broker; refuses one that is running or has replicas."""
         view, broker_id = self._services.view, call.body.broker_id
         try:
@@ -179,12 +201,12 @@ class UnregisterBrokerHandler(ApiHandler):
             code = ErrorCode.broker_id_not_registered if is_unknown else error_code_of(error)
             return _entry(code, error.message)
         await view.wait_until(lambda: broker_id not in view.brokers, _VIEW_WAIT_S)
-        return _entry(ErrorCode.none)
+        return no_error()
 
 
 async def _execute(
     services: BrokerServices,
-    call: Call,
+    call: Call[ElectLeadersRequest | AlterPartitionReassignmentsRequest],
     keys: Sequence[_Key],
     send: Callable[[Sequence[_Key]], Awaitable[list[PartitionResult]]],
 ) -> dict[_Key, PartitionResult]:
@@ -216,7 +238,7 @@ async def _execute(
     return dict.fromkeys(keys, PartitionResult(partition=None, error=failure)) | results
 
 
-def _election_entry(result: PartitionResult, unclean: bool) -> _Entry:
+def _election_entry(result: PartitionResult, unclean: bool) -> ErrorFields:
     if result.error is None:
         return _entry(ErrorCode.none if result.changed else ErrorCode.election_not_needed)
     code = error_code_of(result.error)
@@ -229,7 +251,7 @@ def _election_entry(result: PartitionResult, unclean: bool) -> _Entry:
     return _entry(code, result.error.message)
 
 
-def _reassignment_entry(result: PartitionResult, *, cancelling: bool) -> _Entry:
+def _reassignment_entry(result: PartitionResult, *, cancelling: bool) -> ErrorFields:
     if result.error is None:
         idle = cancelling and not result.changed
         return _entry(ErrorCode.no_reassignment_in_progress if idle else ErrorCode.none)
@@ -243,12 +265,22 @@ def _current(services: BrokerServices, key: _Key) -> PartitionInfo | None:
     return None if topic is None else topic.partition(key[1])
 
 
-def _entry(code: ErrorCode, message: str | None = None) -> _Entry:
+def _entry(code: ErrorCode, message: str | None = None) -> ErrorFields:
     return {"error_code": code, "error_message": message}
 
 
-def _by_topic(entries: Mapping[_Key, _Entry], index_field: str) -> dict[str, list[_Entry]]:
-    topics: dict[str, list[_Entry]] = defaultdict(list)
-    for (topic, number), entry in entries.items():
-        topics[topic].append({index_field: number, **entry})
-    return topics
+def _ongoing(info: PartitionInfo) -> OngoingPartitionReassignment:
+    return {
+        "partition_index": info.partition,
+        "replicas": info.replicas,
+        "adding_replicas": info.adding_replicas,
+        "removing_replicas": info.removing_replicas,
+    }
+
+
+def _by_topic[Value](values: Mapping[_Key, Value]) -> Iterable[tuple[str, list[tuple[int, Value]]]]:
+    """Returns each topic's name with its partitions' numbers and values."""
+    topics: dict[str, list[tuple[int, Value]]] = defaultdict(list)
+    for (topic, number), value in values.items():
+        topics[topic].append((number, value))
+    return topics.items()

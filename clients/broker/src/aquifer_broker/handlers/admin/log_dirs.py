@@ -3,8 +3,9 @@
 import math
 import shutil
 from collections import defaultdict
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import structlog
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, RemoteResourceNotFoundError
@@ -12,8 +13,20 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import ApiHandler
 from aquifer_broker.log.base import Log
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.protocol.messages.requests import (
+    AlterReplicaLogDirsRequest,
+    DescribableLogDirTopic,
+    DescribeLogDirsRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AlterReplicaLogDirPartitionResult,
+    AlterReplicaLogDirsResponse,
+    DescribeLogDirsPartition,
+    DescribeLogDirsResponse,
+    DescribeLogDirsResult,
+)
 
 logger = structlog.get_logger(__name__)
 
@@ -23,9 +36,9 @@ _MAX_PATH_LENGTH: Final = 4096
 class AlterReplicaLogDirsHandler(ApiHandler):
     """Serves AlterReplicaLogDirs v1 and v2."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[AlterReplicaLogDirsRequest]) -> AlterReplicaLogDirsResponse:
         """Starts moving logs to other directories of this broker. Remote segments stay where they are."""
-        topics: dict[str, list[dict[str, Any]]] = defaultdict(list)
+        topics: dict[str, list[AlterReplicaLogDirPartitionResult]] = defaultdict(list)
         # As in Kafka, the last directory of a repeated partition counts.
         paths = {
             (topic.name, number): log_dir.path
@@ -65,11 +78,11 @@ class AlterReplicaLogDirsHandler(ApiHandler):
 class DescribeLogDirsHandler(ApiHandler):
     """Serves DescribeLogDirs v1 to v5. No directory is cordoned."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DescribeLogDirsRequest]) -> DescribeLogDirsResponse:
         """Sizes of this broker's logs and of ongoing moves, by directory."""
         logs = self._services.logs
         wanted = _wanted(call.body.topics)
-        replicas: list[tuple[Log, Path, dict[str, Any]]] = [
+        replicas: list[tuple[Log, Path, DescribeLogDirsPartition]] = [
             (log, log.log_dir, _replica(log, log.size_bytes)) for log in logs.logs()
         ]
         # A tail is in no log dir, but tools expect one.
@@ -81,7 +94,9 @@ class DescribeLogDirsHandler(ApiHandler):
             for move in logs.future_logs()
             if move.log_dir != move.log.directory.parent
         ]
-        by_dir: dict[Path, dict[str, list[dict[str, Any]]]] = defaultdict(lambda: defaultdict(list))
+        by_dir: dict[Path, dict[str, list[DescribeLogDirsPartition]]] = defaultdict(
+            lambda: defaultdict(list)
+        )
         for log, path, entry in replicas:
             topic, partition = log.topic_id_partition.topic, log.topic_id_partition.partition
             if wanted is None or partition in wanted.get(topic, ()):
@@ -101,7 +116,7 @@ class DescribeLogDirsHandler(ApiHandler):
         return hosted is not None and hosted.is_assigned_leader
 
 
-def _replica(log: Log, size_bytes: int) -> dict[str, Any]:
+def _replica(log: Log, size_bytes: int) -> DescribeLogDirsPartition:
     return {
         "partition_index": log.topic_id_partition.partition,
         "partition_size": size_bytes,
@@ -110,7 +125,7 @@ def _replica(log: Log, size_bytes: int) -> dict[str, Any]:
     }
 
 
-def _future_replica(log: Log, lag_bytes: int) -> dict[str, Any]:
+def _future_replica(log: Log, lag_bytes: int) -> DescribeLogDirsPartition:
     local_offsets = log.log_end_offset - log.local_log_start_offset
     return _replica(log, log.size_bytes - lag_bytes) | {
         # An estimate: a move copies bytes, not records.
@@ -119,13 +134,15 @@ def _future_replica(log: Log, lag_bytes: int) -> dict[str, Any]:
     }
 
 
-def _wanted(topics: Any) -> dict[str, set[int]] | None:
+def _wanted(topics: Iterable[DescribableLogDirTopic] | None) -> dict[str, set[int]] | None:
     return None if topics is None else {topic.topic: set(topic.partitions) for topic in topics}
 
 
-def _log_dir(path: Path, online: bool, topics: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
+def _log_dir(
+    path: Path, online: bool, topics: dict[str, list[DescribeLogDirsPartition]]
+) -> DescribeLogDirsResult:
     usage = _usage(path) if online else None
-    answer: dict[str, Any] = {
+    answer: DescribeLogDirsResult = {
         "error_code": ErrorCode.none if usage is not None else ErrorCode.kafka_storage_error,
         "log_dir": str(path),
         "topics": [{"name": name, "partitions": partitions} for name, partitions in topics.items()],

@@ -2,13 +2,15 @@
 
 import logging
 from collections.abc import Container, Sequence
-from typing import Any, Final
+from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_core.text.escaping import shortened
 from aquifer_rpc.telemetry.log_levels import LOG_LEVELS, ROOT
+
+from aquifer_broker.protocol.messages.responses import DescribeConfigsResourceResult
 
 logger = structlog.get_logger(__name__)
 
@@ -24,7 +26,7 @@ _LEVEL_NAMES: Final = {level: name for name, level in _LEVELS.items()}
 _DYNAMIC_BROKER_LOGGER_CONFIG: Final = 6
 
 
-def logger_entries(wanted: Container[str] | None) -> list[dict[str, Any]]:
+def logger_entries(wanted: Container[str] | None) -> list[DescribeConfigsResourceResult]:
     """The level in force for each logger, as entries of DescribeConfigs; `wanted` None: all."""
     return [
         {

@@ -19,9 +19,23 @@ from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.hosting.read_only import ReadOnlyPartition
 from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.hosting.source_log import Positions
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
+from aquifer_broker.protocol.messages.requests import (
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderPartition,
+)
+from aquifer_broker.protocol.messages.responses import (
+    DeleteRecordsPartitionResult,
+    DeleteRecordsResponse,
+    DeleteRecordsTopicResult,
+    OffsetForLeaderEpochEndOffset,
+    OffsetForLeaderEpochResponse,
+    OffsetForLeaderTopicResult,
+)
 
 logger = structlog.get_logger(__name__)
 
@@ -47,7 +61,7 @@ class _Deletion[P: Partition]:
 class DeleteRecordsHandler(ApiHandler):
     """Handles DeleteRecords v0 to v2."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DeleteRecordsRequest]) -> DeleteRecordsResponse:
         """Raises log starts durably and waits for the followers and the bucket; remote data is deleted later."""
         deadline_s = asyncio.get_running_loop().time() + millis(call.body.timeout) / 1000
         # As in Kafka, the last offset of a repeated partition counts.
@@ -81,7 +95,7 @@ class DeleteRecordsHandler(ApiHandler):
         if deleted and not await self._reach_bucket(deleted.values(), deadline_s):
             results |= dict.fromkeys(deleted, ErrorCode.request_timed_out)
 
-        def answer(topic: Any) -> dict[str, Any]:
+        def answer(topic: DeleteRecordsTopic) -> DeleteRecordsTopicResult:
             indexes = (partition.partition_index for partition in topic.partitions)
             partitions = [_result(index, results[topic.name, index]) for index in indexes]
             return {"name": topic.name, "partitions": partitions}
@@ -212,7 +226,7 @@ async def _low_watermark(deletion: _Deletion[Replica], deadline_s: float) -> int
     return partition.low_watermark if partition.log.is_online else ErrorCode.kafka_storage_error
 
 
-def _result(index: int, result: int | ErrorCode) -> dict[str, Any]:
+def _result(index: int, result: int | ErrorCode) -> DeleteRecordsPartitionResult:
     if isinstance(result, ErrorCode):
         return {"partition_index": index, "low_watermark": -1, "error_code": result}
     return {"partition_index": index, "low_watermark": result, "error_code": ErrorCode.none}
@@ -221,13 +235,15 @@ def _result(index: int, result: int | ErrorCode) -> dict[str, Any]:
 class OffsetForLeaderEpochHandler(ApiHandler):
     """Handles OffsetForLeaderEpoch v2 to v4 from the leader epoch cache."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(
+        self, call: Call[OffsetForLeaderEpochRequest]
+    ) -> OffsetForLeaderEpochResponse:
         """Return the end offsets of leader epochs."""
         behind = await self._services.partitions.catch_up(
             (topic.topic, (partition.partition for partition in topic.partitions))
             for topic in call.body.topics
         )
-        topics = []
+        topics: list[OffsetForLeaderTopicResult] = []
         for requested in call.body.topics:
             look_up = partial(self._partition, call.client.positions, behind, requested.topic)
             partitions = await call.pace.map(look_up, requested.partitions)
@@ -236,16 +252,19 @@ class OffsetForLeaderEpochHandler(ApiHandler):
         return {"topics": topics}
 
     def _partition(
-        self, positions: Positions, behind: Container[_Key], topic: str, requested: Any
-    ) -> dict[str, Any]:
+        self,
+        positions: Positions,
+        behind: Container[_Key],
+        topic: str,
+        requested: OffsetForLeaderPartition,
+    ) -> OffsetForLeaderEpochEndOffset:
         hosted = self._services.partitions.serving(
             topic, requested.partition, requested.current_leader_epoch
         )
         if (topic, requested.partition) in behind:
             hosted = ErrorCode.not_leader_or_follower
-        answer: dict[str, Any] = {"partition": requested.partition}
         if isinstance(hosted, ErrorCode):
-            return {**answer, "error_code": hosted}
+            return {"partition": requested.partition, "error_code": hosted}
         if requested.leader_epoch == hosted.leader_epoch and hosted.writes_batches:
             epoch, end_offset = hosted.leader_epoch, hosted.log.log_end_offset
         elif requested.leader_epoch != hosted.leader_epoch and isinstance(
@@ -253,12 +272,15 @@ class OffsetForLeaderEpochHandler(ApiHandler):
         ):
             found = hosted.source.checked_epoch_end(positions, requested.leader_epoch)
             if found is None:
-                return {**answer, "error_code": ErrorCode.not_leader_or_follower}
+                return {
+                    "partition": requested.partition,
+                    "error_code": ErrorCode.not_leader_or_follower,
+                }
             epoch, end_offset = found
         else:
             epoch, end_offset = hosted.end_offset_for_epoch(requested.leader_epoch)
         return {
-            **answer,
+            "partition": requested.partition,
             "error_code": ErrorCode.none,
             "leader_epoch": epoch,
             "end_offset": end_offset,

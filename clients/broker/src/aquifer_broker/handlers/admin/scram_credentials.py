@@ -1,8 +1,9 @@
 """DescribeUserScramCredentials and AlterUserScramCredentials (KIP-554)."""
 
 from collections import Counter
+from collections.abc import Sequence
 from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.access import AccessChange, ScramCredential
 from aquifer_core.errors import AquiferError, InvalidRequestError
@@ -10,22 +11,36 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.admin.acls import failure_of
 from aquifer_broker.handlers.authorization.changes import SCRAM_MECHANISMS
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import ErrorFields, no_error
+from aquifer_broker.protocol.messages.requests import (
+    AlterUserScramCredentialsRequest,
+    DescribeUserScramCredentialsRequest,
+    ScramCredentialDeletion,
+    ScramCredentialUpsertion,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AlterUserScramCredentialsResponse,
+    CredentialInfo,
+    DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
+)
 from aquifer_broker.security.components import Security
 from aquifer_broker.security.users import scram_credential
 
 _NUMBERS: Final = {name: number for number, name in SCRAM_MECHANISMS.items()}
-_DUPLICATE: Final = Sparse(
-    error_code=ErrorCode.duplicate_resource, error_message="name each user once per request"
-)
-_NOT_FOUND: Final = Sparse(
-    error_code=ErrorCode.resource_not_found, error_message="no such credential is stored"
-)
-_UNSUPPORTED: Final = Sparse(
-    error_code=ErrorCode.unsupported_sasl_mechanism,
-    error_message="use SCRAM-SHA-256 or SCRAM-SHA-512",
-)
+_DUPLICATE: Final[ErrorFields] = {
+    "error_code": ErrorCode.duplicate_resource,
+    "error_message": "name each user once per request",
+}
+_NOT_FOUND: Final[ErrorFields] = {
+    "error_code": ErrorCode.resource_not_found,
+    "error_message": "no such credential is stored",
+}
+_UNSUPPORTED: Final[ErrorFields] = {
+    "error_code": ErrorCode.unsupported_sasl_mechanism,
+    "error_message": "use SCRAM-SHA-256 or SCRAM-SHA-512",
+}
 
 
 class ScramCredentialHandlers:
@@ -35,30 +50,38 @@ class ScramCredentialHandlers:
         self._cache = security.cache
         self._static = security.users.values()
 
-    async def describe(self, call: Call) -> Answer:
+    async def describe(
+        self, call: Call[DescribeUserScramCredentialsRequest]
+    ) -> DescribeUserScramCredentialsResponse:
         """Lists the mechanisms and iterations of stored users."""
         try:
             state = await self._cache.latest()
         except AquiferError as error:
-            return failure_of(error)
-        found: dict[str, Answer] = {}
+            return {**failure_of(error), "results": ()}
+        found: dict[str, list[CredentialInfo]] = {}
         for credential in sorted(state.credentials, key=attrgetter("name", "mechanism")):
-            found.setdefault(credential.name, {"credential_infos": []})["credential_infos"].append(
+            found.setdefault(credential.name, []).append(
                 {"mechanism": _NUMBERS[credential.mechanism], "iterations": credential.iterations}
             )
         counts = Counter([user.name for user in call.body.users or ()] or list(found))
-        return Sparse(
-            results=[
-                Sparse(_DUPLICATE if count > 1 else found.get(name, _NOT_FOUND), user=name)
-                for name, count in counts.items()
-            ]
-        )
 
-    async def alter(self, call: Call) -> Answer:
+        def described(name: str) -> DescribeUserScramCredentialsResult:
+            if counts[name] > 1:
+                return {**_DUPLICATE, "user": name, "credential_infos": ()}
+            if name not in found:
+                return {**_NOT_FOUND, "user": name, "credential_infos": ()}
+            return {**no_error(), "user": name, "credential_infos": found[name]}
+
+        return {**no_error(), "results": list(map(described, counts))}
+
+    async def alter(
+        self, call: Call[AlterUserScramCredentialsRequest]
+    ) -> AlterUserScramCredentialsResponse:
         """Applies one change per user."""
+        changes: Sequence[ScramCredentialDeletion | ScramCredentialUpsertion]
         changes = (*call.body.deletions, *call.body.upsertions)
         counts = Counter(change.name for change in changes)
-        failures: dict[str, Answer] = {
+        failures: dict[str, ErrorFields] = {
             change.name: _UNSUPPORTED
             for change in changes
             if change.mechanism not in SCRAM_MECHANISMS
@@ -89,9 +112,9 @@ class ScramCredentialHandlers:
             failures |= {name: _NOT_FOUND for name, _ in removed - stored}
         except AquiferError as error:
             failures = dict.fromkeys(counts, failure_of(error)) | failures
-        return {"results": [Sparse(failures.get(name, {}), user=name) for name in counts]}
+        return {"results": [{**failures.get(name, no_error()), "user": name} for name in counts]}
 
-    def _credential(self, requested: Any) -> ScramCredential:
+    def _credential(self, requested: ScramCredentialUpsertion) -> ScramCredential:
         name, mechanism = requested.name, SCRAM_MECHANISMS[requested.mechanism]
         if any(users.verifier(name, mechanism) for users in self._static):
             raise InvalidRequestError(

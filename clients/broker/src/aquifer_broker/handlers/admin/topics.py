@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 import structlog
 from aquifer_core.bounds.stored import TOPICS_PER_REQUEST
@@ -18,16 +18,32 @@ from aquifer_broker.handlers.admin.config_entries import topic_entries
 from aquifer_broker.handlers.admin.config_resources import dynamic_of
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, creation_error_code
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of, error_code_of_reason
+from aquifer_broker.protocol.messages.requests import (
+    CreatableTopic,
+    CreatePartitionsRequest,
+    CreatePartitionsTopic,
+    CreateTopicsRequest,
+    DeleteTopicsRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    CreatableTopicConfigs,
+    CreatableTopicResult,
+    CreatePartitionsResponse,
+    CreatePartitionsTopicResult,
+    CreateTopicsResponse,
+    DeletableTopicResult,
+    DeleteTopicsResponse,
+    DescribeConfigsResourceResult,
+)
 
 logger = structlog.get_logger(__name__)
 
 _Named = tuple[str | None, KafkaUuid | None]
 """A topic's name or id in a DeleteTopics request."""
 
-_CREATED_CONFIG: Final = ("name", "value", "read_only", "config_source", "is_sensitive")
 _TOPICS_WITH_DEFAULTS: Final = 1_000
 """A response for more topics lists only the configs that were set, not some fifty defaults for each."""
 _TOPICS_PER_TURN: Final = 100
@@ -41,7 +57,7 @@ class CreateTopicsHandler:
         self._services = services
         self._creation = creation
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[CreateTopicsRequest]) -> CreateTopicsResponse:
         """Creates the valid topics, with one result per topic."""
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
@@ -66,13 +82,15 @@ class CreateTopicsHandler:
             failed = [_failed(topic.name, code, str(error)) for topic in once]
             return {"topics": [*failed, *refused.values()]}
         answers = []
-        for topic, result in zip(wanted, results, strict=True):
-            answers.append(self._answer(topic, result, len(wanted) <= _TOPICS_WITH_DEFAULTS))
+        for created, result in zip(wanted, results, strict=True):
+            answers.append(self._answer(created, result, len(wanted) <= _TOPICS_WITH_DEFAULTS))
             if len(answers) % _TOPICS_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {"topics": [*answers, *refused.values()]}
 
-    def _answer(self, topic: NewTopic, result: TopicResult, with_defaults: bool) -> dict[str, Any]:
+    def _answer(
+        self, topic: NewTopic, result: TopicResult, with_defaults: bool
+    ) -> CreatableTopicResult:
         if result.reason is not None:
             return _failed(topic.name, _creation_code(topic, result, adds=True), result.message)
         partitions = len(topic.assignments) or topic.num_partitions
@@ -90,7 +108,7 @@ class CreateTopicsHandler:
             "num_partitions": partitions,
             "replication_factor": kind.shown_factor(self._services.view, factor),
             "configs": [
-                {name: entry[name] for name in _CREATED_CONFIG}
+                _created_config(entry)
                 for entry in topic_entries(
                     self._services.config,
                     dynamic_of(self._services),
@@ -105,7 +123,7 @@ class CreateTopicsHandler:
 class DeleteTopicsHandler(ApiHandler):
     """Handles DeleteTopics v1 to v6."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DeleteTopicsRequest]) -> DeleteTopicsResponse:
         """Deletes by name or, from v6 on, by id."""
         asked = _asked(call.body)
         counts = Counter(asked)
@@ -120,7 +138,9 @@ class DeleteTopicsHandler(ApiHandler):
             answers.update(zip(good, await self._deleted(call.body, good), strict=True))
         return {"responses": [answers[named] for named in counts]}
 
-    async def _deleted(self, body: Any, asked: Sequence[_Named]) -> list[dict[str, Any]]:
+    async def _deleted(
+        self, body: DeleteTopicsRequest, asked: Sequence[_Named]
+    ) -> list[DeletableTopicResult]:
         if not self._services.config.delete_topics_allowed:
             disabled = ErrorCode.topic_deletion_disabled
             return [_deletion(*named, disabled, "delete.topic.enable is false") for named in asked]
@@ -141,7 +161,7 @@ class DeleteTopicsHandler(ApiHandler):
             for _, topic_id in asked
         ]
 
-    def _answer(self, asked_id: KafkaUuid | None, result: TopicResult) -> dict[str, Any]:
+    def _answer(self, asked_id: KafkaUuid | None, result: TopicResult) -> DeletableTopicResult:
         if result.reason is None:
             return _deletion(result.name, result.topic_id, ErrorCode.none, None)
         code = error_code_of_reason(result.reason)
@@ -161,7 +181,7 @@ class DeleteTopicsHandler(ApiHandler):
 class CreatePartitionsHandler(ApiHandler):
     """Handles CreatePartitions v0 to v3."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[CreatePartitionsRequest]) -> CreatePartitionsResponse:
         """Adds partitions; the count may only rise."""
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
@@ -177,7 +197,7 @@ class CreatePartitionsHandler(ApiHandler):
                 name=topic.name,
                 total_count=topic.count,
                 assignments={
-                    topic.count - len(topic.assignments) + index: tuple(assignment.broker_ids)
+                    topic.count - len(topic.assignments or ()) + index: tuple(assignment.broker_ids)
                     for index, assignment in enumerate(topic.assignments or ())
                 },
             )
@@ -197,7 +217,7 @@ class CreatePartitionsHandler(ApiHandler):
             return {"results": [*failed, *refused.values()]}
         return {"results": [*map(self._answer, wanted, results, strict=True), *refused.values()]}
 
-    def _misfit(self, requested: Any) -> str | None:
+    def _misfit(self, requested: CreatePartitionsTopic) -> str | None:
         """Says why assignments do not fit the topic.
 
         A coordinated one takes its declared or its shown number of replicas.
@@ -209,7 +229,7 @@ class CreatePartitionsHandler(ApiHandler):
         if (factor := kind.replication_factor(topic)) is None:
             return None
         shown = kind.shown_factor(view, factor)
-        sizes = {len(assignment.broker_ids) for assignment in requested.assignments}
+        sizes = {len(assignment.broker_ids) for assignment in requested.assignments or ()}
         if wrong := sizes - {factor, shown}:
             return (
                 f"a new partition has {min(wrong)} replicas, but the replication factor is "
@@ -222,12 +242,22 @@ class CreatePartitionsHandler(ApiHandler):
         topic = self._services.view.topic(name)
         return topic if topic is not None and len(topic.partitions) < count else None
 
-    def _answer(self, topic: NewPartitions, result: TopicResult) -> dict[str, Any]:
+    def _answer(self, topic: NewPartitions, result: TopicResult) -> CreatePartitionsTopicResult:
         adds = self._grown(topic.name, topic.total_count) is not None
         return _growth(topic.name, _creation_code(topic, result, adds=adds), result.message)
 
 
-def _assignment_refusal(requested: Any) -> dict[str, Any] | None:
+def _created_config(entry: DescribeConfigsResourceResult) -> CreatableTopicConfigs:
+    return {
+        "name": entry["name"],
+        "value": entry["value"],
+        "read_only": entry["read_only"],
+        "config_source": entry["config_source"],
+        "is_sensitive": entry["is_sensitive"],
+    }
+
+
+def _assignment_refusal(requested: CreatableTopic) -> CreatableTopicResult | None:
     """Refuses a new topic whose assignments contradict each other or its counts.
 
     Kafka also refuses counts that agree.
@@ -243,7 +273,7 @@ def _assignment_refusal(requested: Any) -> dict[str, Any] | None:
     return None
 
 
-def _growth(name: str, code: ErrorCode, message: str | None) -> dict[str, Any]:
+def _growth(name: str, code: ErrorCode, message: str | None) -> CreatePartitionsTopicResult:
     return {"name": name, "error_code": code, "error_message": message}
 
 
@@ -260,7 +290,7 @@ def _creation_code(
     return code
 
 
-def _new_topic(requested: Any) -> NewTopic:
+def _new_topic(requested: CreatableTopic) -> NewTopic:
     return NewTopic(
         name=requested.name,
         num_partitions=requested.num_partitions,
@@ -275,8 +305,8 @@ def _new_topic(requested: Any) -> NewTopic:
     )
 
 
-def _asked(body: Any) -> list[_Named]:
-    if hasattr(body, "topic_names"):
+def _asked(body: DeleteTopicsRequest) -> list[_Named]:
+    if body.topic_names:
         return [(name, None) for name in body.topic_names]
     return [
         (topic.name, KafkaUuid(topic.topic_id.bytes) if topic.topic_id else None)
@@ -284,14 +314,17 @@ def _asked(body: Any) -> list[_Named]:
     ]
 
 
-def _timeout_s(services: BrokerServices, body: Any) -> float:
+def _timeout_s(
+    services: BrokerServices,
+    body: CreateTopicsRequest | DeleteTopicsRequest | CreatePartitionsRequest,
+) -> float:
     """The client's timeout, capped at `request.timeout.ms`, which also replaces a non-positive one."""
     ours_ms = services.config.request_timeout_ms
     asked_ms = millis(body.timeout)
     return (min(asked_ms, ours_ms) if asked_ms > 0 else ours_ms) / 1000
 
 
-def _failed(name: str, code: ErrorCode, message: str | None) -> dict[str, Any]:
+def _failed(name: str, code: ErrorCode, message: str | None) -> CreatableTopicResult:
     return {
         "name": name,
         "topic_id": KafkaUuid.ZERO,
@@ -303,5 +336,5 @@ def _failed(name: str, code: ErrorCode, message: str | None) -> dict[str, Any]:
 
 def _deletion(
     name: str | None, topic_id: KafkaUuid | None, code: ErrorCode, message: str | None
-) -> dict[str, Any]:
+) -> DeletableTopicResult:
     return {"name": name, "topic_id": topic_id, "error_code": code, "error_message": message}

@@ -7,8 +7,9 @@ from aquifer_core.cluster_metadata.acl_index import AclIndex
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME, STATE_CONFIG
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.handlers.services import BrokerServices, name_or_id
+from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.client import Client
+from aquifer_broker.protocol.entities import NamesTopic
 
 _DENIED: Final = {
     ResourceType.TOPIC: ErrorCode.topic_authorization_failed,
@@ -73,7 +74,7 @@ class Access:
             (operation, resource, name), allowed=self.allows(operation, resource, name)
         )
 
-    def check_topic(self, operation: Operation, requested: object) -> ErrorCode:
+    def check_topic(self, operation: Operation, requested: NamesTopic) -> ErrorCode:
         """Checks a request's element that names a topic.
 
         An unknown id fails here, because the topic could appear before the handler looks it up.
@@ -91,9 +92,9 @@ class Access:
         self.denied.append(action)
         return _DENIED[action[1]]
 
-    def topic_name(self, requested: object) -> str | None:
+    def topic_name(self, requested: NamesTopic) -> str | None:
         """The topic that an element names. Its id takes precedence, as in the handlers."""
-        if isinstance(key := name_or_id(requested), str):
+        if isinstance(key := requested.topic_key, str):
             return key
         topic = self.services.find_topic(key)
         return topic.name if topic else None

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest
-from typing import Any, Final
+from typing import Final, Protocol, runtime_checkable
 
 from aquifer_rpc.auth.audit import audit
 from aquifer_rpc.auth.changes import UNCONFIRMED, Change, per_event
@@ -11,7 +11,7 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.authorization.access import Action
 from aquifer_broker.handlers.authorization.changes import CHANGES
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.versions import ApiKey
 
 _MAX_LOGGED_DENIALS: Final = 20
@@ -19,7 +19,15 @@ _GRANTS_PER_EVENT: Final = 1_000
 _MAY_HAVE_SUCCEEDED: Final = (ErrorCode.request_timed_out, ErrorCode.unknown_server_error)
 
 
-def _audit(call: Call, *, allowed: bool, **fields: Any) -> None:
+@runtime_checkable
+class _CanValidate(Protocol):
+    """A request that may ask to be validated and not executed."""
+
+    @property
+    def validate_only(self) -> bool: ...
+
+
+def _audit(call: Call, *, allowed: bool, **fields: object) -> None:
     """Writes an event. It omits the client id, which for a broker is a secret."""
     audit(
         principal=call.client.principal or "",
@@ -42,8 +50,12 @@ def audit_changes(call: Call, changes: Iterable[Change]) -> None:
         _audit(call, allowed=True, changes=some)
 
 
-async def audit_outcome(call: Call, granted: Sequence[Action], response: Answer | None) -> None:
-    """Writes the event of an administrative request. A long one gets several, so that it cannot hide a change."""
+async def audit_outcome(call: Call, granted: Sequence[Action], response: object) -> None:
+    """Writes the event of an administrative request.
+
+    A long request gets several events, so that it cannot hide a change. The `response` is None if
+    the handler has raised or was cancelled.
+    """
     distinct = list(dict.fromkeys(granted))
     grants = (
         distinct[start : start + _GRANTS_PER_EVENT]
@@ -55,7 +67,7 @@ async def audit_outcome(call: Call, granted: Sequence[Action], response: Answer 
     ):
         if number:
             await asyncio.sleep(0)
-        fields: dict[str, Any] = {"resources": _describe(actions)} if actions else {}
+        fields: dict[str, object] = {"resources": _describe(actions)} if actions else {}
         if changes:
             fields["changes"] = changes
             if text_of is not None:
@@ -65,15 +77,15 @@ async def audit_outcome(call: Call, granted: Sequence[Action], response: Answer 
         _audit(call, allowed=True, **fields)
 
 
-def _changes(call: Call, response: Answer | None) -> Iterator[Change]:
+def _changes(call: Call, response: object) -> Iterator[Change]:
     describe = CHANGES.get(call.request.api_key)
-    if describe is None or getattr(call.body, "validate_only", False):
+    if describe is None or (isinstance(call.body, _CanValidate) and call.body.validate_only):
         return
     if response is None:
         yield dict(UNCONFIRMED)
         return
-    for result, change in describe(call.body, response):
-        if not (code := result.get("error_code")):
+    for code, change in describe(call.body, response):
+        if not code:
             yield change
         elif code in _MAY_HAVE_SUCCEEDED:
             yield change | UNCONFIRMED

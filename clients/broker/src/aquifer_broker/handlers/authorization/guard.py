@@ -1,22 +1,19 @@
 """Wraps each handler in its API's rule, and audits the decisions."""
 
-from typing import Any
-
 from aquifer_rpc.request_context import audited_by_caller
 
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.authorization.changes import CHANGES
 from aquifer_broker.handlers.authorization.events import audit_denials, audit_outcome
-from aquifer_broker.handlers.authorization.operations import REPORTING_APIS, add_operations
+from aquifer_broker.handlers.authorization.operations import ADD_OPERATIONS
 from aquifer_broker.handlers.authorization.produce_grants import ProduceGrants
-from aquifer_broker.handlers.authorization.rules.parts import NextHandler
 from aquifer_broker.handlers.authorization.rules.table import ADMINISTRATIVE_RULES, RULES
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.dispatch import AnyHandler, Call
 from aquifer_broker.protocol.versions import ApiKey
 
 
-def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) -> NextHandler:
+def authorized(services: BrokerServices, api_key: ApiKey, handler: AnyHandler) -> AnyHandler:
     """The handler behind its rule. Raises `KeyError` for an API without one."""
     security, rule = services.security, RULES[api_key]
     # The rule for markers applies even without an authorizer.
@@ -24,11 +21,11 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) 
         security.config.enabled and api_key in ADMINISTRATIVE_RULES
     )
     makes_changes = api_key in CHANGES
-    reports_operations = api_key in REPORTING_APIS
-    if not (security.config.authorizes or is_audited or makes_changes or reports_operations):
+    add_operations = ADD_OPERATIONS.get(api_key)
+    if not (security.config.authorizes or is_audited or makes_changes or add_operations):
         return handler
 
-    async def serve(call: Call) -> Any:
+    async def serve(call: Call) -> object:
         if services.sender_of(call) is not None:
             return await handler(call)
         index = None if security.is_unrestricted(call.client) else security.cache.index
@@ -46,10 +43,11 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: NextHandler) 
                 audit_denials(call, access.denied)
             if is_audited or makes_changes:
                 await audit_outcome(call, access.granted, response)
-        if reports_operations:
+        if add_operations is not None:
             await add_operations(call, access, response)
         return response
 
+    guarded: AnyHandler = serve
     if api_key is ApiKey.PRODUCE:
-        return ProduceGrants(services, handler=handler, with_rule=serve).serve
-    return serve
+        return ProduceGrants(services, handler=handler, with_rule=guarded).serve
+    return guarded

@@ -6,15 +6,12 @@ from typing import Final
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
 
 from aquifer_broker.handlers.authorization.access import Access
-from aquifer_broker.handlers.authorization.rules.topics import (
-    NextProduce,
-    ProduceAnswer,
-    has_transactional_batch,
-)
+from aquifer_broker.handlers.authorization.rules.topics import has_transactional_batch
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.dispatch import Call, Handler
 from aquifer_broker.protocol.entities import TopicKey
-from aquifer_broker.protocol.messages.produce import ProduceRequest, key_of
+from aquifer_broker.protocol.messages.produce import ProduceAnswer
+from aquifer_broker.protocol.messages.requests import ProduceRequest
 
 _MAX_GRANTS: Final = 16_384
 _MAX_ID_LENGTH: Final = 1024
@@ -24,7 +21,11 @@ class ProduceGrants:
     """Remembers allowed writes until the ACLs or the topics change. Any other request goes through the rule."""
 
     def __init__(
-        self, services: BrokerServices, *, handler: NextProduce, with_rule: NextProduce
+        self,
+        services: BrokerServices,
+        *,
+        handler: Handler[ProduceRequest, ProduceAnswer],
+        with_rule: Handler[ProduceRequest, ProduceAnswer],
     ) -> None:
         self._services = services
         self._handler = handler
@@ -37,11 +38,11 @@ class ProduceGrants:
         if self._index is not self._cache.index or self._version != self._view.version:
             self._index, self._version = self._cache.index, self._view.version
             self._grants.clear()
-        body, client, version = call.body, call.client, call.version
+        body, client = call.body, call.client
         if body.transactional_id is None and has_transactional_batch(body):
             return self._with_rule(call)
         for topic in body.topic_data:
-            key = key_of(topic, version)
+            key = topic.topic_key
             grant = client.principal, client.host, body.transactional_id, key
             if grant not in self._grants:
                 if not self._is_allowed(call, key):

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable
 from dataclasses import replace
-from typing import Any
 
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
 from aquifer_core.config.protection import is_protected
@@ -21,7 +20,9 @@ def guard_of(config: BrokerConfig) -> Guard:
     return Guard.ACLS if config.security.authorizes else Guard.NOBODY
 
 
-def protecting(services: BrokerServices, handler: Handler) -> Handler:
+def protecting[Body, Response](
+    services: BrokerServices, handler: Handler[Body, Response]
+) -> Handler[Body, Response]:
     """Wraps a handler that returns records, inside its rule. A withheld topic gets TOPIC_AUTHORIZATION_FAILED."""
     guard, security = guard_of(services.config), services.security
     if guard is Guard.ACCEPTED or (
@@ -41,7 +42,7 @@ def protecting(services: BrokerServices, handler: Handler) -> Handler:
             ).has_acls
         )
 
-    def serve(call: Call) -> Awaitable[Any]:
+    def serve(call: Call[Body]) -> Awaitable[Response]:
         by_rule = call.allows_topic
 
         def allows(name: str) -> bool:

@@ -1,14 +1,15 @@
 """Server-side backoff for consumers whose fetches keep failing."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
 from aquifer_core.runtime.backoff import Backoff
 
-from aquifer_broker.protocol.dispatch import Call
-from aquifer_broker.protocol.messages.fetch import FetchRequest, FetchResponse, replica_id_of
+from aquifer_broker.protocol.dispatch import Call, Handler
+from aquifer_broker.protocol.messages.fetch import replica_id_of
+from aquifer_broker.protocol.messages.requests import FetchRequest
+from aquifer_broker.protocol.messages.responses import FetchResponse
 
 _BACKOFF: Final = Backoff.between(0.01, 0.5, jitter=0.2)
 
@@ -22,9 +23,7 @@ class FetchBackoff:
     """
 
     def __init__(
-        self,
-        fetch: Callable[[Call[FetchRequest]], Awaitable[FetchResponse]],
-        backoff: Backoff = _BACKOFF,
+        self, fetch: Handler[FetchRequest, FetchResponse], backoff: Backoff = _BACKOFF
     ) -> None:
         self._fetch = fetch
         self._backoff = backoff
@@ -33,7 +32,7 @@ class FetchBackoff:
         """Serves the fetch; the time that it took counts towards the delay."""
         started_s = asyncio.get_running_loop().time()
         response = await self._fetch(call)
-        if replica_id_of(call.body, call.version) >= 0:
+        if replica_id_of(call.body) >= 0:
             return response
         client = call.client
         partitions = [

@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
@@ -41,7 +41,9 @@ class FetchCatchUp:
                 behind = task.result()
                 self._current |= {tip for tip in wanted if (tip.topic, tip.partition) not in behind}
 
-    def check(self, maybe_stale: Iterable[PartitionRead]) -> list[asyncio.Task[Any]]:
+    def check(
+        self, maybe_stale: Iterable[PartitionRead]
+    ) -> list[asyncio.Task[set[tuple[str, int]]]]:
         """Gives a retriable error to the reads whose tails are not known to be current.
 
         Returns the work that may change that.

@@ -14,10 +14,9 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import cache
-from typing import Final, cast
+from typing import Final
 
 from kio.schema.errors import ErrorCode
-from kio.schema.fetch.v17.request import FetchRequest as FollowerRequest
 
 from aquifer_broker.cluster.zones import zone_of
 from aquifer_broker.handlers.fetch.catch_up import FetchCatchUp
@@ -32,14 +31,9 @@ from aquifer_broker.hosting.selector import RackConsumer
 from aquifer_broker.log.values import FetchIsolation
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
-from aquifer_broker.protocol.messages.fetch import (
-    DIVERGENCE_SINCE,
-    LEADER_EPOCH_SINCE,
-    RACK_SINCE,
-    FetchRequest,
-    FetchResponse,
-    replica_id_of,
-)
+from aquifer_broker.protocol.messages.fetch import RACK_SINCE, replica_id_of
+from aquifer_broker.protocol.messages.requests import FetchRequest
+from aquifer_broker.protocol.messages.responses import FetchResponse
 from aquifer_broker.protocol.traffic_metrics import fetched
 from aquifer_broker.replication.fetcher import FETCH_VERSION
 
@@ -60,7 +54,7 @@ class FetchHandler:
     async def __call__(self, call: Call[FetchRequest]) -> FetchResponse:
         """Waits for `min_bytes` up to `max_wait`, or for remote reads up to `remote.fetch.max.wait.ms`."""
         body, version = call.body, call.version
-        if (replica_id := replica_id_of(body, version)) < 0:
+        if (replica_id := replica_id_of(body)) < 0:
             session = self._sessions.session_of(call.client)
             partitions = self._services.partitions
             async with partitions.readers:
@@ -70,7 +64,7 @@ class FetchHandler:
         if version >= FETCH_VERSION and self._services.sender_of(call) == replica_id:
             call.client.is_broker = True
             sessions = self._services.replication.sessions
-            return await sessions.fetch(cast(FollowerRequest, body), call.client)
+            return await sessions.fetch(body, call.client)
         error = ErrorCode.cluster_authorization_failed
         return {"error_code": error, "responses": await refused_topics(call, error)}
 
@@ -162,7 +156,7 @@ class _ConsumerFetch:
     def _pass(self, max_bytes: int) -> FetchPass:
         services, call, client, consumer = self._services, self._call, self._call.client, None
         has_zone = zone_of(call.request.client_id) is not None
-        if call.version >= RACK_SINCE and call.body.rack_id:
+        if call.body.rack_id:
             consumer = RackConsumer(
                 view=services.view,
                 rack=call.body.rack_id,
@@ -187,12 +181,12 @@ class _ConsumerFetch:
         self, fetch_pass: FetchPass, entries: Sequence[SessionEntry]
     ) -> tuple[list[PartitionRead], int]:
         """Returns the reads that are neither idle nor denied, and the number of denied ones."""
-        session, version = self._session, self._call.version
+        session = self._session
         changed, reads, denied = session.changed, [], 0
         for number, entry in enumerate(entries, 1):
             read, entry.answer = entry.read, None
             if read is None or not fetch_pass.resume(read, entry.position.fetch_offset):
-                target = self._target(entry, version)
+                target = self._target(entry)
                 if self._allows is not None and _is_denied(entry, self._allows):
                     read = PartitionRead(target=target, error=ErrorCode.topic_authorization_failed)
                     denied += 1
@@ -211,7 +205,7 @@ class _ConsumerFetch:
                 await self._call.pace.pause()
         return reads, denied
 
-    def _target(self, entry: SessionEntry, version: int) -> FetchTarget:
+    def _target(self, entry: SessionEntry) -> FetchTarget:
         position = entry.position
         # Once found, a topic is kept: a fetch that waits must not continue in another of its name.
         if entry.topic is None and position.partition >= 0:
@@ -223,10 +217,8 @@ class _ConsumerFetch:
             partition=position.partition,
             fetch_offset=position.fetch_offset,
             max_bytes=position.partition_max_bytes,
-            current_leader_epoch=(
-                position.current_leader_epoch if version >= LEADER_EPOCH_SINCE else -1
-            ),
-            last_fetched_epoch=position.last_fetched_epoch if version >= DIVERGENCE_SINCE else -1,
+            current_leader_epoch=position.current_leader_epoch,
+            last_fetched_epoch=position.last_fetched_epoch,
         )
 
     async def _respond(

@@ -23,15 +23,11 @@ from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
-from aquifer_broker.protocol.messages.list_offsets import (
-    ISOLATION_SINCE,
-    LEADER_EPOCH_SINCE,
-    TIMEOUT_SINCE,
-    ListOffsetsPartition,
-    ListOffsetsRequest,
+from aquifer_broker.protocol.messages.requests import ListOffsetsPartition, ListOffsetsRequest
+from aquifer_broker.protocol.messages.responses import (
+    ListOffsetsPartitionResponse,
     ListOffsetsResponse,
-    PartitionResponse,
-    TopicResponse,
+    ListOffsetsTopicResponse,
 )
 
 logger = structlog.get_logger(__name__)
@@ -57,6 +53,7 @@ _SINCE_VERSION: Final = {
     _Special.EARLIEST_PENDING_UPLOAD: 11,
 }
 _OFFSET_NOT_AVAILABLE_SINCE: Final = 5
+_TIMEOUT_SINCE: Final = 10
 _LOCAL_SEARCHES: Final = 8
 _REMOTE_SEARCHES: Final = 64
 _UNBOUNDED: Final = (_Special.LATEST, _Special.EARLIEST, _Special.EARLIEST_LOCAL)
@@ -108,7 +105,7 @@ class ListOffsetsHandler(ApiHandler):
     async def __call__(self, call: Call[ListOffsetsRequest]) -> ListOffsetsResponse:
         """Searches run concurrently, each with its own timeout. A repeated partition is refused, as in Kafka."""
         body = call.body
-        timeout_ms = millis(body.timeout) if call.version >= TIMEOUT_SINCE else 0
+        timeout_ms = millis(body.timeout) if call.version >= _TIMEOUT_SINCE else 0
         if timeout_ms <= 0:
             timeout_ms = self._services.config.remote_list_offsets_timeout_ms
         deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1000
@@ -120,7 +117,7 @@ class ListOffsetsHandler(ApiHandler):
             for topic in body.topics
         )
         searches = _Searches()
-        topics: list[TopicResponse] = []
+        topics: list[ListOffsetsTopicResponse] = []
         async with asyncio.TaskGroup() as group:
             for topic in body.topics:
                 partitions = []
@@ -149,7 +146,7 @@ class ListOffsetsHandler(ApiHandler):
         requested: ListOffsetsPartition,
         searches: _Searches,
     ) -> _Lookup | ErrorCode:
-        epoch = requested.current_leader_epoch if call.version >= LEADER_EPOCH_SINCE else -1
+        epoch = requested.current_leader_epoch
         hosted = self._services.partitions.serving(topic, requested.partition_index, epoch)
         if isinstance(hosted, ErrorCode):
             return hosted
@@ -158,11 +155,13 @@ class ListOffsetsHandler(ApiHandler):
             timestamp=requested.timestamp,
             version=call.version,
             names_replica=call.body.replica_id >= 0,
-            read_committed=call.version >= ISOLATION_SINCE and call.body.isolation_level != 0,
+            read_committed=call.body.isolation_level != 0,
             searches=searches,
         )
 
-    async def _fill(self, result: PartitionResponse, lookup: _Lookup, deadline_s: float) -> None:
+    async def _fill(
+        self, result: ListOffsetsPartitionResponse, lookup: _Lookup, deadline_s: float
+    ) -> None:
         try:
             async with asyncio.timeout_at(deadline_s):
                 answer = _unless_stale(lookup, await self._answer(lookup))
@@ -256,7 +255,7 @@ def _unless_stale(lookup: _Lookup, result: _Found | ErrorCode) -> _Found | Error
     return ErrorCode.offset_not_available
 
 
-def _response(index: int, answer: _Found | ErrorCode) -> PartitionResponse:
+def _response(index: int, answer: _Found | ErrorCode) -> ListOffsetsPartitionResponse:
     found = _NOT_FOUND if isinstance(answer, ErrorCode) else answer
     return {
         "partition_index": index,

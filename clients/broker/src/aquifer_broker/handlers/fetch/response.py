@@ -10,13 +10,9 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.handlers.fetch.read import PartitionRead
 from aquifer_broker.handlers.fetch.session import PAUSE_EVERY, FetchSession, SessionEntry
 from aquifer_broker.protocol.dispatch import Call
-from aquifer_broker.protocol.messages.fetch import (
-    FetchRequest,
-    PartitionResponse,
-    TopicResponse,
-    key_of,
-    topic_response,
-)
+from aquifer_broker.protocol.messages.fetch import topic_response
+from aquifer_broker.protocol.messages.requests import FetchRequest
+from aquifer_broker.protocol.messages.responses import FetchableTopicResponse, FetchPartitionData
 from aquifer_broker.protocol.pacing import Pace
 
 _KEY: Final = attrgetter("key")
@@ -31,7 +27,7 @@ def watermarks_of(read: PartitionRead) -> tuple[int, int] | None:
 
 async def session_topics(
     session: FetchSession, last_pass: Sequence[SessionEntry], pace: Pace
-) -> list[TopicResponse]:
+) -> list[FetchableTopicResponse]:
     """All partitions for a full fetch, and only those with news for an incremental one."""
     if not session.is_full:
         session.answered = [entry for entry in last_pass if _has_news(entry)]
@@ -49,14 +45,16 @@ async def session_topics(
     return topics
 
 
-async def refused_topics(call: Call[FetchRequest], error: ErrorCode) -> list[TopicResponse]:
+async def refused_topics(
+    call: Call[FetchRequest], error: ErrorCode
+) -> list[FetchableTopicResponse]:
     """All partitions of a request with one error."""
     topics = []
     for topic in call.body.topics:
         failed = await call.pace.map(
             lambda named: _failed(named.partition, error), topic.partitions
         )
-        topics.append(topic_response(key_of(topic, call.version), failed))
+        topics.append(topic_response(topic.topic_key, failed))
         await call.pace.pause()
     return topics
 
@@ -67,7 +65,7 @@ def _has_news(entry: SessionEntry) -> bool:
     return bool(read.records) or read.ends_the_wait or entry.sent != watermarks_of(read)
 
 
-def _answer(session: FetchSession, entry: SessionEntry) -> PartitionResponse:
+def _answer(session: FetchSession, entry: SessionEntry) -> FetchPartitionData:
     read = entry.read
     assert read is not None
     answer, entry.sent = _partition(read), watermarks_of(read)
@@ -79,7 +77,7 @@ def _answer(session: FetchSession, entry: SessionEntry) -> PartitionResponse:
     return answer
 
 
-def _failed(partition: int, error: ErrorCode) -> PartitionResponse:
+def _failed(partition: int, error: ErrorCode) -> FetchPartitionData:
     return {
         "partition_index": partition,
         "error_code": error,
@@ -91,10 +89,10 @@ def _failed(partition: int, error: ErrorCode) -> PartitionResponse:
     }
 
 
-def _partition(read: PartitionRead) -> PartitionResponse:
+def _partition(read: PartitionRead) -> FetchPartitionData:
     if (offsets := read.offsets) is None:
         return _failed(read.target.partition, read.error)
-    answer: PartitionResponse = {
+    answer: FetchPartitionData = {
         "partition_index": read.target.partition,
         "error_code": read.error,
         "high_watermark": offsets.high_watermark,

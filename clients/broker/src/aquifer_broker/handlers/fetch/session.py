@@ -12,19 +12,13 @@ from aquifer_broker.handlers.fetch.read import PartitionRead
 from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey
-from aquifer_broker.protocol.messages.fetch import (
-    DIVERGENCE_SINCE,
-    LEADER_EPOCH_SINCE,
-    FetchPartition,
-    FetchRequest,
-    PartitionResponse,
-    key_of,
-)
+from aquifer_broker.protocol.messages.requests import FetchPartition, FetchRequest
+from aquifer_broker.protocol.messages.responses import FetchPartitionData
 
 PAUSE_EVERY: Final = 64
 _RANK: Final = attrgetter("rank")
-
-_Terms = Callable[[FetchPartition], object]
+_TERMS: Final = attrgetter("partition_max_bytes", "current_leader_epoch", "last_fetched_epoch")
+"""Gets all that a read depends on but the offset."""
 
 
 class SessionEntry:
@@ -60,7 +54,7 @@ class SessionEntry:
         self.topic: TopicIdPartition | None = None
         self.rank = 0
         self.read: PartitionRead | None = None
-        self.answer: PartitionResponse | None = None
+        self.answer: FetchPartitionData | None = None
         self.sent: tuple[int, int] | None = None
         self.has_moved = False
         self._session = session
@@ -134,13 +128,13 @@ class FetchSession:
     async def update(self, call: Call[FetchRequest], *, is_full: bool) -> None:
         """Applies what a request names and forgets."""
         self.is_full, self.answered = is_full, []
-        first_rank, named, terms_of = next(self._ranks), 0, _terms_in(call.version)
+        first_rank, named = next(self._ranks), 0
         for number, requested in enumerate(call.body.topics, 1):
             if requested.partitions:
-                key = key_of(requested, call.version)
+                key = requested.topic_key
                 entries = self._entries_of(key)
                 for position in requested.partitions:
-                    self._name(entries, key, position, terms_of)
+                    self._name(entries, key, position)
                     if not (named := named + 1) % PAUSE_EVERY:
                         await call.pace.pause()
             if not number % PAUSE_EVERY:
@@ -170,11 +164,7 @@ class FetchSession:
         return entries
 
     def _name(
-        self,
-        entries: dict[int, SessionEntry],
-        key: TopicKey,
-        position: FetchPartition,
-        terms_of: _Terms,
+        self, entries: dict[int, SessionEntry], key: TopicKey, position: FetchPartition
     ) -> None:
         entry = entries.pop(position.partition, None)
         if entry is None:
@@ -183,7 +173,7 @@ class FetchSession:
             self.changed.add(entry)
         elif (before := entry.position).fetch_offset != position.fetch_offset or before != position:
             entry.position = position
-            if type(before) is not type(position) or terms_of(before) != terms_of(position):
+            if type(before) is not type(position) or _TERMS(before) != _TERMS(position):
                 entry.read = None
             # The usual step of a consumer: it has taken all records, and no more have come.
             if (
@@ -202,7 +192,7 @@ class FetchSession:
 
     async def _forget(self, call: Call[FetchRequest]) -> None:
         for forgotten in call.body.forgotten_topics_data:
-            entries = self.topics.get(key_of(forgotten, call.version), {})
+            entries = self.topics.get(forgotten.topic_key, {})
             numbers = entries.keys() & forgotten.partitions
             await call.pace.map(self._remove, [entries[number] for number in numbers])
             await call.pace.pause()
@@ -215,13 +205,3 @@ class FetchSession:
         del entries[entry.position.partition]
         if not entries:
             del self.topics[entry.key]
-
-
-def _terms_in(version: int) -> _Terms:
-    """Gets all that a read depends on but the offset. Older versions have no epochs."""
-    names = ["partition_max_bytes"]
-    if version >= LEADER_EPOCH_SINCE:
-        names.append("current_leader_epoch")
-    if version >= DIVERGENCE_SINCE:
-        names.append("last_fetched_epoch")
-    return attrgetter(*names)

@@ -3,11 +3,11 @@
 import secrets
 import time
 from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
-from typing import Any, Final, cast
+from typing import Final
 
 from aquifer_core.bounds.requests import FETCH_SESSION_PARTITIONS
 from kio.schema.errors import ErrorCode
@@ -17,16 +17,11 @@ from aquifer_broker.cluster.zones import zone_of
 from aquifer_broker.handlers.fetch.session import FetchSession
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.client import Client
-from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.dispatch import Call, Handler
 from aquifer_broker.protocol.entities import TopicKey, to_uuid
-from aquifer_broker.protocol.messages.fetch import (
-    RACK_SINCE,
-    SESSIONS_SINCE,
-    TOPIC_IDS_SINCE,
-    FetchRequest,
-    FetchResponse,
-    replica_id_of,
-)
+from aquifer_broker.protocol.messages.fetch import TOPIC_IDS_SINCE, replica_id_of
+from aquifer_broker.protocol.messages.requests import FetchRequest
+from aquifer_broker.protocol.messages.responses import FetchResponse
 from aquifer_broker.replication.fetch_sessions import next_session_epoch
 
 _OPENING: Final = 0
@@ -40,8 +35,6 @@ _REREAD_S: Final = 20.0
 """Idle partitions are read this often, which keeps the tails of coordinated ones open."""
 _REMEMBERED_TOPIC_CHANGES: Final = 1024
 """A session that has missed more reads all its partitions again."""
-
-NextFetch = Callable[[Call[FetchRequest]], Awaitable[Any]]
 
 
 @dataclass(slots=True, eq=False)
@@ -93,12 +86,13 @@ class SessionCache:
         """The session of a consumer's request that is inside `serve`."""
         return self._by_client[client].session
 
-    async def serve(self, fetch: NextFetch, call: Call[FetchRequest]) -> FetchResponse:
+    async def serve(
+        self, fetch: Handler[FetchRequest, FetchResponse], call: Call[FetchRequest]
+    ) -> FetchResponse:
         """Brings the session up to date, and lets `fetch` answer. A response without a session id was throttled."""
-        body, version = call.body, call.version
-        if replica_id_of(body, version) >= 0:
-            return cast(FetchResponse, await fetch(call))
-        epoch = body.session_epoch if version >= SESSIONS_SINCE else _SESSIONLESS
+        if replica_id_of(call.body) >= 0:
+            return await fetch(call)
+        epoch = call.body.session_epoch
         # Only the epoch makes a fetch incremental; kafka-go sends the id -1.
         is_full = epoch in (_OPENING, _SESSIONLESS)
         slot = self._slot_for(call, is_full=is_full)
@@ -117,7 +111,7 @@ class SessionCache:
                 self._take_id(slot)
             session.epoch = next_session_epoch(epoch)
             self._check_cache_key(slot, call)
-            response: FetchResponse = await fetch(call)
+            response = await fetch(call)
             if "session_id" not in response:
                 self._on_throttled(slot, response)
             is_kept = has_room
@@ -135,7 +129,7 @@ class SessionCache:
         A full fetch ends the session that it names.
         """
         client = call.client
-        named = self._by_id.get(call.body.session_id) if call.version >= SESSIONS_SINCE else None
+        named = self._by_id.get(call.body.session_id)
         if named is not None and named.principal != client.principal:
             named = None
         own = self._by_client.get(client)
@@ -171,7 +165,7 @@ class SessionCache:
             zone_of(call.request.client_id) is None,
             version,
             body.isolation_level,
-            hash(body.rack_id) if version >= RACK_SINCE else None,
+            hash(body.rack_id),
         )
         missed, slot.topic_changes = self._topic_changes - slot.topic_changes, self._topic_changes
         if cache_key != slot.cache_key or missed > len(self._changed_topics):

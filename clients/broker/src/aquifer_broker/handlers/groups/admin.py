@@ -1,7 +1,5 @@
 """DescribeGroups, ListGroups and DeleteGroups."""
 
-from typing import Any
-
 import structlog
 from kio.schema.errors import ErrorCode
 
@@ -9,8 +7,22 @@ from aquifer_broker.coordination.classic.group import Group
 from aquifer_broker.coordination.classic.values import GroupState
 from aquifer_broker.coordination.limits import in_turns
 from aquifer_broker.handlers.services import ApiHandler
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.error_codes import coordinator_error_code
+from aquifer_broker.protocol.messages.requests import (
+    DeleteGroupsRequest,
+    DescribeGroupsRequest,
+    ListGroupsRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    DeletableGroupResult,
+    DeleteGroupsResponse,
+    DescribedGroupMember,
+    DescribeGroupsDescribedGroup,
+    DescribeGroupsResponse,
+    ListedGroup,
+    ListGroupsResponse,
+)
 
 logger = structlog.get_logger(__name__)
 
@@ -20,12 +32,12 @@ _TYPE = "classic"
 class DescribeGroupsHandler(ApiHandler):
     """Handles DescribeGroups v0 to v6."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DescribeGroupsRequest]) -> DescribeGroupsResponse:
         """Members, state and assignments of groups."""
         group_ids = in_turns(dict.fromkeys(call.body.groups))
         return {"groups": [await self._one(group_id, call.version) async for group_id in group_ids]}
 
-    async def _one(self, group_id: str, version: int) -> dict[str, Any]:
+    async def _one(self, group_id: str, version: int) -> DescribeGroupsDescribedGroup:
         groups = self._services.groups
         error = await groups.load(group_id)
         group = groups.get(group_id)
@@ -43,7 +55,9 @@ class DescribeGroupsHandler(ApiHandler):
         return {
             **_described(group_id, error, group.state),
             "protocol_type": group.protocol_type or "",
-            "protocol_data": group.protocol_name if group.state is GroupState.STABLE else "",
+            "protocol_data": (group.protocol_name or "")
+            if group.state is GroupState.STABLE
+            else "",
             "members": _members(group),
         }
 
@@ -51,7 +65,7 @@ class DescribeGroupsHandler(ApiHandler):
 class ListGroupsHandler(ApiHandler):
     """Handles ListGroups v0 to v5."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[ListGroupsRequest]) -> ListGroupsResponse:
         """Groups that this broker coordinates, including those with only offsets."""
         groups = self._services.groups
         try:
@@ -80,8 +94,8 @@ class ListGroupsHandler(ApiHandler):
             }
             for group_id, group in others.items()
         ]
-        states = {state.lower() for state in getattr(call.body, "states_filter", ())}
-        types = {kind.lower() for kind in getattr(call.body, "types_filter", ())}
+        states = {state.lower() for state in call.body.states_filter}
+        types = {kind.lower() for kind in call.body.types_filter}
         return {
             "error_code": ErrorCode.none,
             "groups": [
@@ -96,9 +110,9 @@ class ListGroupsHandler(ApiHandler):
 class DeleteGroupsHandler(ApiHandler):
     """Handles DeleteGroups v0 to v2."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DeleteGroupsRequest]) -> DeleteGroupsResponse:
         """Deletes empty groups with their offsets."""
-        results = []
+        results: list[DeletableGroupResult] = []
         async for group_id in in_turns(dict.fromkeys(call.body.groups_names)):
             try:
                 error = await self._services.groups.delete(group_id)
@@ -110,7 +124,7 @@ class DeleteGroupsHandler(ApiHandler):
         return {"results": results}
 
 
-def _described(group_id: str, error: ErrorCode, state: GroupState) -> dict[str, Any]:
+def _described(group_id: str, error: ErrorCode, state: GroupState) -> DescribeGroupsDescribedGroup:
     missing = error is ErrorCode.group_id_not_found
     return {
         "error_code": error,
@@ -123,7 +137,7 @@ def _described(group_id: str, error: ErrorCode, state: GroupState) -> dict[str, 
     }
 
 
-def _members(group: Group) -> list[dict[str, Any]]:
+def _members(group: Group) -> list[DescribedGroupMember]:
     """Describes the members. As in Kafka, only a stable group shows subscriptions.
 
     A rebalancing one shows the last assignments.
@@ -142,7 +156,7 @@ def _members(group: Group) -> list[dict[str, Any]]:
     ]
 
 
-def _listed(group_id: str, group: Group | None) -> dict[str, Any]:
+def _listed(group_id: str, group: Group | None) -> ListedGroup:
     return {
         "group_id": group_id,
         "protocol_type": (group.protocol_type or "") if group is not None else "",

@@ -1,7 +1,7 @@
 """JoinGroup, SyncGroup, Heartbeat, LeaveGroup and FindCoordinator."""
 
 from enum import IntEnum
-from typing import Any
+from typing import Final
 
 from aquifer_core.bounds.coordination import TRANSACTIONAL_ID
 from kio.schema.errors import ErrorCode
@@ -9,10 +9,35 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.coordination.classic.values import JoinRequest, MemberIdentity, SyncRequest
 from aquifer_broker.coordination.limits import check, in_turns
 from aquifer_broker.handlers.groups.heartbeats import error_fields
-from aquifer_broker.handlers.metadata import broker_entry
 from aquifer_broker.handlers.services import ApiHandler
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import ErrorFields, millis, no_error
+from aquifer_broker.protocol.messages.requests import (
+    FindCoordinatorRequest,
+    HeartbeatRequest,
+    JoinGroupRequest,
+    LeaveGroupMemberIdentity,
+    LeaveGroupRequest,
+    SyncGroupRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    FindCoordinatorResponse,
+    HeartbeatResponse,
+    JoinGroupResponse,
+    LeaveGroupResponse,
+    SyncGroupResponse,
+)
+
+_BATCHED_KEYS_SINCE: Final = 4
+_BATCHED_MEMBERS_SINCE: Final = 3
+
+
+class _Found(ErrorFields):
+    """A coordinator's address, or why there is none."""
+
+    node_id: int
+    host: str
+    port: int
 
 
 class _KeyType(IntEnum):
@@ -24,21 +49,21 @@ class _KeyType(IntEnum):
 class FindCoordinatorHandler(ApiHandler):
     """Handles FindCoordinator v0 to v6."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[FindCoordinatorRequest]) -> FindCoordinatorResponse:
         """One coordinator per key; up to v3 there is one key."""
-        key_type = getattr(call.body, "key_type", _KeyType.GROUP)
-        if hasattr(call.body, "coordinator_keys"):
-            keys = in_turns(dict.fromkeys(call.body.coordinator_keys))
-            found = [{"key": key, **await self._find(call, key_type, key)} async for key in keys]
-            return {"coordinators": found}
-        return await self._find(call, key_type, call.body.key)
+        if call.version < _BATCHED_KEYS_SINCE:
+            return {**await self._find(call, call.body.key), "coordinators": ()}
+        keys = in_turns(dict.fromkeys(call.body.coordinator_keys))
+        return {"coordinators": [{"key": key, **await self._find(call, key)} async for key in keys]}
 
-    async def _find(self, call: Call, key_type: int, key: str) -> dict[str, Any]:
-        missing = {
+    async def _find(self, call: Call[FindCoordinatorRequest], key: str) -> _Found:
+        key_type = call.body.key_type
+        missing: _Found = {
             "node_id": -1,
             "host": "",
             "port": -1,
             "error_code": ErrorCode.coordinator_not_available,
+            "error_message": "no broker is available",
         }
         if key_type not in (_KeyType.GROUP, _KeyType.TRANSACTION):
             message = f"unknown coordinator type {key_type}"
@@ -52,24 +77,27 @@ class FindCoordinatorHandler(ApiHandler):
         except Exception as error:
             return {**missing, **error_fields(error)}
         broker = self._services.placement.coordinator(key)
-        entry = broker_entry(broker, call.client.listener) if broker is not None else None
-        if entry is None:
-            return {**missing, "error_message": "no broker is available"}
-        entry.pop("rack")
-        return {**entry, "error_code": ErrorCode.none, "error_message": None}
+        if broker is None or (endpoint := broker.endpoint(call.client.listener)) is None:
+            return missing
+        return {
+            "node_id": broker.broker_id,
+            "host": endpoint.host,
+            "port": endpoint.port,
+            **no_error(),
+        }
 
 
 class JoinGroupHandler(ApiHandler):
     """Handles JoinGroup v0 to v9."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[JoinGroupRequest]) -> JoinGroupResponse:
         """Waits for the rebalance."""
         body = call.body
         session_timeout_ms = millis(body.session_timeout)
         # v0 had one timeout for both.
-        rebalance_timeout_ms = session_timeout_ms
-        if hasattr(body, "rebalance_timeout"):
-            rebalance_timeout_ms = millis(body.rebalance_timeout)
+        rebalance_timeout_ms = (
+            millis(body.rebalance_timeout) if call.version else session_timeout_ms
+        )
         result = await self._services.groups.join(
             body.group_id,
             JoinRequest(
@@ -108,7 +136,7 @@ class JoinGroupHandler(ApiHandler):
 class SyncGroupHandler(ApiHandler):
     """Handles SyncGroup v0 to v5."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[SyncGroupRequest]) -> SyncGroupResponse:
         """Waits for the leader's assignment."""
         body = call.body
         # From v5 the client sends the protocol that it expects (KIP-559).
@@ -119,8 +147,8 @@ class SyncGroupHandler(ApiHandler):
             SyncRequest(
                 identity=_identity(body),
                 generation_id=body.generation_id,
-                protocol_type=getattr(body, "protocol_type", None),
-                protocol_name=getattr(body, "protocol_name", None),
+                protocol_type=body.protocol_type,
+                protocol_name=body.protocol_name,
                 assignments={
                     assignment.member_id: assignment.assignment for assignment in body.assignments
                 },
@@ -137,7 +165,7 @@ class SyncGroupHandler(ApiHandler):
 class HeartbeatHandler(ApiHandler):
     """Handles Heartbeat v0 to v4."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[HeartbeatRequest]) -> HeartbeatResponse:
         """Renews a member's session."""
         body = call.body
         groups = self._services.groups
@@ -154,19 +182,24 @@ class HeartbeatHandler(ApiHandler):
 class LeaveGroupHandler(ApiHandler):
     """Handles LeaveGroup v0 to v5."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[LeaveGroupRequest]) -> LeaveGroupResponse:
         """Remove members; up to v2 a request has exactly one."""
         body = call.body
-        leaving = body.members if hasattr(body, "members") else (body,)
+        is_batch = call.version >= _BATCHED_MEMBERS_SINCE
+        leaving = (
+            list(map(_identity, body.members))
+            if is_batch
+            else [MemberIdentity(member_id=body.member_id, group_instance_id=None)]
+        )
         if code := await self._services.groups.load(body.group_id):
             return {"error_code": code, "members": ()}
-        codes = self._services.groups.leave(body.group_id, list(map(_identity, leaving)))
+        codes = self._services.groups.leave(body.group_id, leaving)
         if isinstance(codes, ErrorCode):
             return {"error_code": codes, "members": ()}
         if ErrorCode.none in codes and (code := await self._services.groups.flush(body.group_id)):
             return {"error_code": code, "members": ()}
-        if not hasattr(body, "members"):
-            return {"error_code": codes[0]}
+        if not is_batch:
+            return {"error_code": codes[0], "members": ()}
         return {
             "error_code": ErrorCode.none,
             "members": [
@@ -180,7 +213,7 @@ class LeaveGroupHandler(ApiHandler):
         }
 
 
-def _identity(body: Any) -> MemberIdentity:
-    return MemberIdentity(
-        member_id=body.member_id, group_instance_id=getattr(body, "group_instance_id", None)
-    )
+def _identity(
+    body: JoinGroupRequest | SyncGroupRequest | HeartbeatRequest | LeaveGroupMemberIdentity,
+) -> MemberIdentity:
+    return MemberIdentity(member_id=body.member_id, group_instance_id=body.group_instance_id)

@@ -2,7 +2,8 @@
 
 import asyncio
 import uuid
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
 
 import structlog
 from aquifer_core.bounds.coordination import SUBSCRIBED_NAME
@@ -22,16 +23,35 @@ from aquifer_broker.coordination.assigned.values import (
 )
 from aquifer_broker.coordination.limits import check, check_names, in_turns
 from aquifer_broker.handlers.services import BrokerServices
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import millis
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import ErrorFields, millis, no_error
 from aquifer_broker.protocol.error_codes import coordinator_error_code
+from aquifer_broker.protocol.messages.requests import (
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupHeartbeatRequest,
+    ShareGroupDescribeRequest,
+    ShareGroupHeartbeatRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    ConsumerGroupDescribeAssignment,
+    ConsumerGroupDescribeMember,
+    ConsumerGroupDescribeResponse,
+    ConsumerGroupHeartbeatResponse,
+    ConsumerGroupHeartbeatResponseTopicPartitions,
+    ShareGroupDescribeMember,
+    ShareGroupDescribeResponse,
+    ShareGroupHeartbeatResponse,
+)
 
 logger = structlog.get_logger(__name__)
+
+_NOT_REPORTED: Final = -(2**31)
+"""Kafka's default for authorized operations. `authorization.operations` replaces it on request."""
 
 
 def error_fields(
     error: Exception, unavailable: ErrorCode = ErrorCode.coordinator_not_available
-) -> dict[str, Any]:
+) -> ErrorFields:
     """The error code and message of a failed group request."""
     code = coordinator_error_code(error, unavailable)
     if code is ErrorCode.unknown_server_error:
@@ -44,24 +64,41 @@ def partition_key(topic_id: uuid.UUID | None, number: int) -> PartitionKey:
     return KafkaUuid(topic_id.bytes) if topic_id else KafkaUuid.ZERO, number
 
 
-class GroupHeartbeatHandler:
-    """Serves ConsumerGroupHeartbeat v0 and v1, or ShareGroupHeartbeat v1."""
+class GroupHeartbeatHandlers:
+    """Serves ConsumerGroupHeartbeat v0 and v1, and ShareGroupHeartbeat v1."""
 
-    def __init__(self, services: BrokerServices, kind: GroupType) -> None:
+    def __init__(self, services: BrokerServices) -> None:
         self._groups = services.groups
-        self._kind = kind
 
-    async def __call__(self, call: Call) -> Answer:
-        """Joins, renews or ends a membership."""
-        group_id = call.body.group_id
-        settings = self._groups.configs.membership(group_id, self._kind)
+    def consumer(
+        self, call: Call[ConsumerGroupHeartbeatRequest]
+    ) -> Awaitable[ConsumerGroupHeartbeatResponse]:
+        """Joins, renews or ends the membership in a consumer group."""
+        return self._serve(call.body.group_id, GroupType.CONSUMER, _consumer_heartbeat(call))
+
+    def share(
+        self, call: Call[ShareGroupHeartbeatRequest]
+    ) -> Awaitable[ShareGroupHeartbeatResponse]:
+        """Joins, renews or ends the membership in a share group."""
+        return self._serve(call.body.group_id, GroupType.SHARE, _share_heartbeat(call))
+
+    async def _serve(
+        self, group_id: str, kind: GroupType, request: Heartbeat
+    ) -> ConsumerGroupHeartbeatResponse:
+        """Returns the response, which has the same keys in both APIs."""
+        settings = self._groups.configs.membership(group_id, kind)
         try:
-            request = _heartbeat(call)
-            self._validate(group_id, request, settings.assignors)
-            epoch, assigned = await self._groups.member_heartbeat(group_id, self._kind, request)
+            self._validate(group_id, kind, request, settings.assignors)
+            epoch, assigned = await self._groups.member_heartbeat(group_id, kind, request)
         except Exception as error:
-            return {**error_fields(error), "member_epoch": 0, "heartbeat_interval": 0}
-        topics = [
+            return {
+                **error_fields(error),
+                "member_id": None,
+                "member_epoch": 0,
+                "heartbeat_interval": 0,
+                "assignment": None,
+            }
+        topics: list[ConsumerGroupHeartbeatResponseTopicPartitions] = [
             {"topic_id": topic_id, "partitions": numbers}
             for topic_id, numbers in by_topic(assigned or ()).items()
         ]
@@ -73,7 +110,9 @@ class GroupHeartbeatHandler:
             "assignment": None if assigned is None else {"topic_partitions": topics},
         }
 
-    def _validate(self, group_id: str, request: Heartbeat, assignors: tuple[str, ...]) -> None:
+    def _validate(
+        self, group_id: str, kind: GroupType, request: Heartbeat, assignors: tuple[str, ...]
+    ) -> None:
         names = (group_id, request.member_id, request.instance_id, request.rack_id)
         if any(name is not None and not name.strip() for name in names):
             raise InvalidRequestError("group, member, instance and rack ids must not be empty")
@@ -88,7 +127,7 @@ class GroupHeartbeatHandler:
             )
         if request.epoch == JOIN_EPOCH:
             check_names(request.member_id, request.instance_id, request.client_id)
-            is_share = self._kind is GroupType.SHARE
+            is_share = kind is GroupType.SHARE
             if (request.topics, request.regex) == (None, None) or (is_share and not request.topics):
                 raise InvalidRequestError("the first heartbeat needs a subscription")
             if not is_share and (request.rebalance_timeout_ms is None or request.owned != set()):
@@ -102,13 +141,14 @@ class GroupHeartbeatHandler:
             )
 
 
-def _heartbeat(call: Call) -> Heartbeat:
-    body = call.body
-    timeout_ms = millis(body.rebalance_timeout) if hasattr(body, "rebalance_timeout") else -1
-    names, owned = body.subscribed_topic_names, getattr(body, "topic_partitions", None)
-    if owned is not None:
+def _consumer_heartbeat(call: Call[ConsumerGroupHeartbeatRequest]) -> Heartbeat:
+    body, owned = call.body, None
+    timeout_ms, names = millis(body.rebalance_timeout), body.subscribed_topic_names
+    if body.topic_partitions is not None:
         owned = {
-            partition_key(topic.topic_id, number) for topic in owned for number in topic.partitions
+            partition_key(topic.topic_id, number)
+            for topic in body.topic_partitions
+            for number in topic.partitions
         }
     # From v1, clients generate their own ids (KIP-1082).
     needs_id = not body.member_id and call.version == 0 and body.member_epoch == JOIN_EPOCH
@@ -117,56 +157,97 @@ def _heartbeat(call: Call) -> Heartbeat:
         epoch=body.member_epoch,
         client_id=call.request.client_id or "",
         client_host=f"/{call.client.host}",
-        instance_id=getattr(body, "instance_id", None),
+        instance_id=body.instance_id,
         rack_id=body.rack_id,
         rebalance_timeout_ms=timeout_ms if timeout_ms >= 0 else None,
         topics=None if names is None else sorted(set(names)),
-        regex=getattr(body, "subscribed_topic_regex", None),
-        assignor=getattr(body, "server_assignor", None),
+        regex=body.subscribed_topic_regex,
+        assignor=body.server_assignor,
         owned=owned,
         allows_topic=call.allows_topic,
     )
 
 
-class GroupDescribeHandler:
-    """Serves ConsumerGroupDescribe v0 and v1, or ShareGroupDescribe v1."""
+def _share_heartbeat(call: Call[ShareGroupHeartbeatRequest]) -> Heartbeat:
+    body, names = call.body, call.body.subscribed_topic_names
+    return Heartbeat(
+        member_id=body.member_id,
+        epoch=body.member_epoch,
+        client_id=call.request.client_id or "",
+        client_host=f"/{call.client.host}",
+        rack_id=body.rack_id,
+        topics=None if names is None else sorted(set(names)),
+        allows_topic=call.allows_topic,
+    )
 
-    def __init__(self, services: BrokerServices, kind: GroupType) -> None:
+
+class _GroupFields(ErrorFields):
+    """What the descriptions of both kinds of group have, apart from the members."""
+
+    group_id: str
+    group_state: str
+    group_epoch: int
+    assignment_epoch: int
+    assignor_name: str
+    authorized_operations: int
+
+
+class GroupDescribeHandlers:
+    """Serves ConsumerGroupDescribe v0 and v1, and ShareGroupDescribe v1."""
+
+    def __init__(self, services: BrokerServices) -> None:
         self._services = services
-        self._kind = kind
 
-    async def __call__(self, call: Call) -> Answer:
+    async def consumer(
+        self, call: Call[ConsumerGroupDescribeRequest]
+    ) -> ConsumerGroupDescribeResponse:
         """GROUP_ID_NOT_FOUND for a classic group makes clients fall back to DescribeGroups."""
-        group_ids = in_turns(dict.fromkeys(call.body.group_ids))
-        groups = [{"group_id": key, **await self._one(key)} async for key in group_ids]
-        return {"groups": groups}
+        groups = await self._describe(call.body.group_ids, GroupType.CONSUMER, self._consumer)
+        return {"groups": [{**fields, "members": members} for fields, members in groups]}
 
-    async def _one(self, group_id: str) -> dict[str, Any]:
+    async def share(self, call: Call[ShareGroupDescribeRequest]) -> ShareGroupDescribeResponse:
+        """Describes share groups."""
+        groups = await self._describe(call.body.group_ids, GroupType.SHARE, self._member)
+        return {"groups": [{**fields, "members": members} for fields, members in groups]}
+
+    async def _describe[Described](
+        self, group_ids: Iterable[str], kind: GroupType, describe: Callable[[Member], Described]
+    ) -> list[tuple[_GroupFields, list[Described]]]:
+        distinct = in_turns(dict.fromkeys(group_ids))
+        return [await self._one(group_id, kind, describe) async for group_id in distinct]
+
+    async def _one[Described](
+        self, group_id: str, kind: GroupType, describe: Callable[[Member], Described]
+    ) -> tuple[_GroupFields, list[Described]]:
         try:
-            group = await self._services.groups.require(group_id, self._kind)
+            group = await self._services.groups.require(group_id, kind)
         except Exception as error:
-            return {
+            failed: _GroupFields = {
                 **error_fields(error),
+                "group_id": group_id,
                 "group_state": "",
                 "group_epoch": 0,
                 "assignment_epoch": 0,
                 "assignor_name": "",
-                "members": (),
+                "authorized_operations": _NOT_REPORTED,
             }
-        described = {
-            "error_code": ErrorCode.none,
+            return failed, []
+        fields: _GroupFields = {
+            **no_error(),
+            "group_id": group_id,
             "group_state": group.state,
             "group_epoch": group.epoch,
             "assignment_epoch": group.epoch,
             "assignor_name": group.assignor,
-            "members": [self._member(member) for member in group.members.values()],
+            "authorized_operations": _NOT_REPORTED,
         }
+        members = [describe(member) for member in group.members.values()]
         # One group can take long to describe.
         await asyncio.sleep(0)
-        return described
+        return fields, members
 
-    def _member(self, member: Member) -> dict[str, Any]:
-        described = {
+    def _member(self, member: Member) -> ShareGroupDescribeMember:
+        return {
             "member_id": member.member_id,
             "rack_id": member.rack_id,
             "member_epoch": member.epoch,
@@ -175,17 +256,17 @@ class GroupDescribeHandler:
             "subscribed_topic_names": member.topics,
             "assignment": self._assignment(member.assigned | member.revoking),
         }
-        if self._kind is GroupType.SHARE:
-            return described
+
+    def _consumer(self, member: Member) -> ConsumerGroupDescribeMember:
         return {
-            **described,
+            **self._member(member),
             "instance_id": member.instance_id,
             "subscribed_topic_regex": member.regex,
             "target_assignment": self._assignment(member.target),
             "member_type": 0 if member.classic_session_timeout_ms else 1,
         }
 
-    def _assignment(self, partitions: set[PartitionKey]) -> dict[str, Any]:
+    def _assignment(self, partitions: set[PartitionKey]) -> ConsumerGroupDescribeAssignment:
         return {
             "topic_partitions": [
                 {"topic_id": topic_id, "topic_name": topic.name, "partitions": numbers}

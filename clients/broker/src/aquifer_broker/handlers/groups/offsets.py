@@ -1,10 +1,10 @@
 """OffsetCommit, OffsetFetch and OffsetDelete."""
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import replace
-from types import SimpleNamespace
-from typing import Any, Final
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import Final
 
 import structlog
 from aquifer_core.bounds.coordination import OFFSET_COMMIT, OFFSET_FETCH
@@ -17,15 +17,37 @@ from aquifer_broker.coordination.classic.subscriptions import topics_of
 from aquifer_broker.coordination.classic.values import MemberIdentity
 from aquifer_broker.coordination.limits import GroupLimitError, check, in_turns
 from aquifer_broker.coordination.usage import CONSUMER_PROTOCOL
-from aquifer_broker.handlers.services import ApiHandler, topic_key
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import millis
+from aquifer_broker.handlers.services import ApiHandler
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import millis, to_uuid
 from aquifer_broker.protocol.error_codes import coordinator_error_code
-from aquifer_broker.protocol.group_repeats import distinct_groups, distinct_topics
+from aquifer_broker.protocol.group_repeats import OffsetFetchTopic, distinct_groups, distinct_topics
+from aquifer_broker.protocol.messages.requests import (
+    OffsetCommitRequest,
+    OffsetCommitRequestPartition,
+    OffsetCommitRequestTopic,
+    OffsetDeleteRequest,
+    OffsetFetchRequest,
+    OffsetFetchRequestGroup,
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitRequestPartition,
+    TxnOffsetCommitRequestTopic,
+)
+from aquifer_broker.protocol.messages.responses import (
+    OffsetCommitResponse,
+    OffsetCommitResponsePartition,
+    OffsetDeleteResponse,
+    OffsetFetchResponse,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic,
+    OffsetFetchResponseTopics,
+)
 
 logger = structlog.get_logger(__name__)
 
 _MEMBER_EPOCH_FROM_VERSION: Final = 9
+_BATCHED_GROUPS_SINCE: Final = 8
 _OFFSET_BYTES: Final = 72
 """The most that an offset takes in a gRPC message, without its topic name and metadata."""
 _FETCHED_OFFSET_BYTES: Final = 250
@@ -34,56 +56,59 @@ _MAX_TOPIC_LENGTH: Final = 249
 _RETRY_OFFSET_FETCH: Final = ErrorCode.coordinator_load_in_progress
 """After COORDINATOR_NOT_AVAILABLE, librdkafka leaves the partitions idle until the next rebalance."""
 
+type _CommittedTopic = OffsetCommitRequestTopic | TxnOffsetCommitRequestTopic
+type _CommittedPartition = OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition
 
-class OffsetCommitHandler(ApiHandler):
-    """Handles OffsetCommit v2 to v10."""
 
-    async def __call__(self, call: Call) -> Answer:
-        """Commits the valid offsets, with one shared result."""
-        body = call.body
+class OffsetCommitting[Body: OffsetCommitRequest | TxnOffsetCommitRequest](ApiHandler, ABC):
+    """What OffsetCommit and TxnOffsetCommit have in common."""
+
+    @abstractmethod
+    async def _commit(self, call: Call[Body], offsets: Sequence[GroupOffset]) -> ErrorCode:
+        """Stores the valid offsets of a request."""
+
+    async def _results(
+        self, call: Call[Body], retention_ms: int | None
+    ) -> list[list[OffsetCommitResponsePartition]]:
+        """Commits the valid offsets, which share one result. Returns the results of each topic."""
+        topics: Sequence[_CommittedTopic] = call.body.topics
         offsets: dict[tuple[str, int], GroupOffset] = {}
-        retention_ms = _retention_ms(body)
-        codes = [
-            [
-                self._take(requested, partition, retention_ms, offsets)
-                async for partition in in_turns(requested.partitions)
-            ]
-            async for requested in in_turns(body.topics)
-        ]
+        results: list[list[OffsetCommitResponsePartition]] = []
+        async for topic in in_turns(topics):
+            partitions: Sequence[_CommittedPartition] = topic.partitions
+            results.append(
+                [
+                    {
+                        "partition_index": partition.partition_index,
+                        "error_code": self._take(topic, partition, retention_ms, offsets),
+                    }
+                    async for partition in in_turns(partitions)
+                ]
+            )
         try:
             size_bytes = sum(
                 _OFFSET_BYTES + len(offset.topic) + len(offset.metadata.encode())
                 for offset in offsets.values()
             )
             check(OFFSET_COMMIT, size_bytes, ErrorCode.invalid_commit_offset_size)
-            outcome = await self._commit(body, list(offsets.values()))
+            outcome = await self._commit(call, list(offsets.values()))
         except GroupLimitError as error:
-            outcome = limit_code(body.group_id, error)
-        return {
-            "topics": [
-                {
-                    **topic_key(requested),
-                    "partitions": [
-                        {
-                            "partition_index": partition.partition_index,
-                            "error_code": code or outcome,
-                        }
-                        for partition, code in zip(requested.partitions, own_codes, strict=True)
-                    ],
-                }
-                for requested, own_codes in zip(body.topics, codes, strict=True)
-            ]
-        }
+            outcome = limit_code(call.body.group_id, error)
+        if outcome:
+            for result in chain.from_iterable(results):
+                result["error_code"] = result["error_code"] or outcome
+        return results
 
     def _take(
         self,
-        requested: Any,
-        partition: Any,
+        requested: _CommittedTopic,
+        partition: _CommittedPartition,
         retention_ms: int | None,
         offsets: dict[tuple[str, int], GroupOffset],
     ) -> ErrorCode:
-        topic = self._services.topic_of(requested)
-        if topic is None and hasattr(requested, "topic_id"):
+        """Adds a partition's offset to `offsets`, or returns why it is not valid."""
+        topic = self._services.find_topic(requested.topic_key)
+        if topic is None and requested.name is None:
             return ErrorCode.unknown_topic_id
         if topic is None or topic.partition(partition.partition_index) is None:
             return ErrorCode.unknown_topic_or_partition
@@ -94,7 +119,7 @@ class OffsetCommitHandler(ApiHandler):
             topic=topic.name,
             partition=partition.partition_index,
             offset=partition.committed_offset,
-            leader_epoch=getattr(partition, "committed_leader_epoch", -1),
+            leader_epoch=partition.committed_leader_epoch,
             metadata=metadata,
             commit_timestamp_ms=self._services.clock.now_ms(),
             retention_ms=retention_ms,
@@ -102,11 +127,28 @@ class OffsetCommitHandler(ApiHandler):
         )
         return ErrorCode.none
 
-    async def _commit(self, body: Any, offsets: Sequence[GroupOffset]) -> ErrorCode:
+
+class OffsetCommitHandler(OffsetCommitting[OffsetCommitRequest]):
+    """Handles OffsetCommit v2 to v10."""
+
+    async def __call__(self, call: Call[OffsetCommitRequest]) -> OffsetCommitResponse:
+        """Commits the valid offsets, with one shared result."""
+        results = await self._results(call, _retention_ms(call.body))
+        return {
+            "topics": [
+                {"name": topic.name or "", "topic_id": topic.topic_id, "partitions": partitions}
+                for topic, partitions in zip(call.body.topics, results, strict=True)
+            ]
+        }
+
+    async def _commit(
+        self, call: Call[OffsetCommitRequest], offsets: Sequence[GroupOffset]
+    ) -> ErrorCode:
+        body = call.body
         identity = MemberIdentity(
-            member_id=body.member_id, group_instance_id=getattr(body, "group_instance_id", None)
+            member_id=body.member_id, group_instance_id=body.group_instance_id
         )
-        if body.__version__ < _MEMBER_EPOCH_FROM_VERSION and self._uses_member_epochs(body):
+        if call.version < _MEMBER_EPOCH_FROM_VERSION and self._uses_member_epochs(body):
             return ErrorCode.unsupported_version
         try:
             return await self._services.groups.commit(
@@ -120,7 +162,7 @@ class OffsetCommitHandler(ApiHandler):
             )
             return coordinator_error_code(error, ErrorCode.coordinator_not_available)
 
-    def _uses_member_epochs(self, body: Any) -> bool:
+    def _uses_member_epochs(self, body: OffsetCommitRequest) -> bool:
         group = self._services.groups.loaded(body.group_id)
         if group is None or group.kind is not GroupType.CONSUMER:
             return False
@@ -131,11 +173,10 @@ class OffsetCommitHandler(ApiHandler):
 class OffsetFetchHandler(ApiHandler):
     """Handles OffsetFetch v1 to v10."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[OffsetFetchRequest]) -> OffsetFetchResponse:
         """Offsets of one group, or from v8 on of several; -1 where none is committed."""
-        body = call.body
-        stable = getattr(body, "require_stable", False)
-        if hasattr(body, "groups"):
+        body, stable = call.body, call.body.require_stable
+        if call.version >= _BATCHED_GROUPS_SINCE:
             return {"groups": await self._groups(distinct_groups(body.groups), stable=stable)}
         answer = await self._group(body, stable=stable)
         error = answer["error_code"]
@@ -144,14 +185,17 @@ class OffsetFetchHandler(ApiHandler):
             for topic in answer["topics"]:
                 for partition in topic["partitions"]:
                     partition["error_code"] = error
-        topics = [
+        topics: list[OffsetFetchResponseTopic] = [
             {"name": topic["name"], "partitions": topic["partitions"]} for topic in answer["topics"]
         ]
         return {"error_code": error, "topics": topics}
 
-    async def _groups(self, asked: Sequence[Any], *, stable: bool) -> list[dict[str, Any]]:
+    async def _groups(
+        self, asked: Sequence[OffsetFetchRequestGroup], *, stable: bool
+    ) -> list[OffsetFetchResponseGroup]:
         """Answers for each group. Once the response is full, the remaining groups are refused."""
-        answers, size_bytes, full = [], 0, ErrorCode.none
+        answers: list[OffsetFetchResponseGroup] = []
+        size_bytes, full = 0, ErrorCode.none
         async for group in in_turns(asked):
             try:
                 if not full:
@@ -163,15 +207,17 @@ class OffsetFetchHandler(ApiHandler):
                 continue
             answers.append(await self._group(group, stable=stable))
             size_bytes += sum(
-                _FETCHED_OFFSET_BYTES + len(partition["metadata"])
+                _FETCHED_OFFSET_BYTES + len(partition["metadata"] or "")
                 for topic in answers[-1]["topics"]
                 for partition in topic["partitions"]
             )
         return answers
 
-    async def _group(self, asked: Any, *, stable: bool) -> dict[str, Any]:
-        if asked.topics is not None:
-            asked = replace(asked, topics=tuple(distinct_topics(asked.topics)))
+    async def _group(
+        self, asked: OffsetFetchRequest | OffsetFetchRequestGroup, *, stable: bool
+    ) -> OffsetFetchResponseGroup:
+        """Answers for one group, which up to v7 the request itself names."""
+        named = None if asked.topics is None else distinct_topics(asked.topics)
         error = self._services.placement.refusal(asked.group_id) or await self._check_member(asked)
         if error is ErrorCode.coordinator_not_available:
             error = _RETRY_OFFSET_FETCH
@@ -182,32 +228,35 @@ class OffsetFetchHandler(ApiHandler):
                 await self._services.groups.check_id(asked.group_id)
                 if stable:
                     pending = await self._services.transactions.offsets.pending(asked.group_id)
-                found = await self._fetch(asked)
+                found = await self._fetch(asked.group_id, named)
             except GroupLimitError as failure:
                 error = limit_code(asked.group_id, failure)
             except Exception as failure:
                 logger.warning("offsets_not_fetched", group=asked.group_id, error=str(failure))
                 error = coordinator_error_code(failure, _RETRY_OFFSET_FETCH)
-        topics = self._asked_topics(asked, found) if asked.topics is not None else self._all(found)
+        topics = self._all(found) if named is None else self._named_topics(named, found)
         if pending:
             self._mark_unstable(topics, pending)
         return {"group_id": asked.group_id, "topics": topics, "error_code": error}
 
-    def _mark_unstable(self, topics: list[dict[str, Any]], pending: set[tuple[str, int]]) -> None:
+    def _mark_unstable(
+        self, topics: Iterable[OffsetFetchResponseTopics], pending: set[tuple[str, int]]
+    ) -> None:
         for entry in topics:
-            topic = (
-                self._services.view.topic(entry["name"])
-                if "name" in entry
-                else self._services.topic_of(SimpleNamespace(**entry))
-            )
+            key = entry["name"] if "name" in entry else to_uuid(entry["topic_id"])
+            topic = self._services.find_topic(key)
             for partition in entry["partitions"]:
                 index = partition["partition_index"]
                 if topic is not None and (topic.name, index) in pending:
                     partition.update(_partition(index, None, ErrorCode.unstable_offset_commit))
 
-    async def _check_member(self, requested: Any) -> ErrorCode:
+    async def _check_member(
+        self, requested: OffsetFetchRequest | OffsetFetchRequestGroup
+    ) -> ErrorCode:
         """Checks the member epoch. From v9, members of a consumer group identify themselves."""
-        if not getattr(requested, "member_id", None) or requested.member_epoch < 0:
+        if isinstance(requested, OffsetFetchRequest):
+            return ErrorCode.none
+        if not requested.member_id or requested.member_epoch < 0:
             return ErrorCode.none
         groups = self._services.groups
         error = await groups.load(requested.group_id)
@@ -215,45 +264,48 @@ class OffsetFetchHandler(ApiHandler):
             return error
         return group.check_offsets(requested.member_id, requested.member_epoch)
 
-    async def _fetch(self, asked: Any) -> list[GroupOffset]:
-        if asked.topics is None:
-            return await self._services.groups.offsets.fetch_offsets(asked.group_id, None)
+    async def _fetch(
+        self, group_id: str, named: Iterable[OffsetFetchTopic] | None
+    ) -> list[GroupOffset]:
+        if named is None:
+            return await self._services.groups.offsets.fetch_offsets(group_id, None)
         partitions = [
             (topic.name, partition)
-            for requested in asked.topics
-            if (topic := self._services.topic_of(requested)) is not None
+            for requested in named
+            if (topic := self._services.find_topic(requested.topic_key)) is not None
             for partition in requested.partition_indexes
         ]
         if not partitions:
             return []
-        return await self._services.groups.offsets.fetch_offsets(asked.group_id, partitions)
+        return await self._services.groups.offsets.fetch_offsets(group_id, partitions)
 
-    def _asked_topics(self, asked: Any, found: Sequence[GroupOffset]) -> list[dict[str, Any]]:
+    def _named_topics(
+        self, named: Iterable[OffsetFetchTopic], found: Sequence[GroupOffset]
+    ) -> list[OffsetFetchResponseTopics]:
         by_partition = {(offset.topic, offset.partition): offset for offset in found}
-        topics = []
-        for requested in asked.topics:
-            topic = self._services.topic_of(requested)
-            unknown_id = topic is None and hasattr(requested, "topic_id")
+        topics: list[OffsetFetchResponseTopics] = []
+        for requested in named:
+            topic = self._services.find_topic(key := requested.topic_key)
+            unknown_id = topic is None and not isinstance(key, str)
             code = ErrorCode.unknown_topic_id if unknown_id else ErrorCode.none
             name = topic.name if topic is not None else ""
-            topics.append(
-                {
-                    **topic_key(requested),
-                    "partitions": [
-                        _partition(index, by_partition.get((name, index)), code)
-                        for index in requested.partition_indexes
-                    ],
-                }
-            )
+            partitions = [
+                _partition(index, by_partition.get((name, index)), code)
+                for index in requested.partition_indexes
+            ]
+            if isinstance(key, str):
+                topics.append({"name": key, "partitions": partitions})
+            else:
+                topics.append({"topic_id": key, "partitions": partitions})
         return topics
 
-    def _all(self, found: Sequence[GroupOffset]) -> list[dict[str, Any]]:
-        by_topic: dict[str, list[dict[str, Any]]] = {}
+    def _all(self, found: Sequence[GroupOffset]) -> list[OffsetFetchResponseTopics]:
+        by_topic: dict[str, list[OffsetFetchResponsePartitions]] = {}
         for offset in found:
             by_topic.setdefault(offset.topic, []).append(
                 _partition(offset.partition, offset, ErrorCode.none)
             )
-        topics = []
+        topics: list[OffsetFetchResponseTopics] = []
         for name, partitions in by_topic.items():
             topic = self._services.view.topic(name)
             # Offsets of a deleted topic are useless.
@@ -265,7 +317,7 @@ class OffsetFetchHandler(ApiHandler):
 class OffsetDeleteHandler(ApiHandler):
     """Handles OffsetDelete v0 (KIP-496)."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[OffsetDeleteRequest]) -> OffsetDeleteResponse:
         """Deletes offsets of topics that no member consumes."""
         body = call.body
         names = {topic.name for topic in body.topics}
@@ -328,9 +380,9 @@ class OffsetDeleteHandler(ApiHandler):
         return ErrorCode.none, names if topics is None else names & topics
 
 
-def _retention_ms(body: Any) -> int | None:
+def _retention_ms(body: OffsetCommitRequest) -> int | None:
     """The retention in OffsetCommit v2 to v4, where -1 asks for the broker's."""
-    asked_ms = millis(body.retention_time) if hasattr(body, "retention_time") else -1
+    asked_ms = millis(body.retention_time)
     return None if asked_ms == -1 else max(asked_ms, 0)
 
 
@@ -339,7 +391,9 @@ def _is_no_topic(name: str) -> bool:
     return len(name) > _MAX_TOPIC_LENGTH or not (name.isascii() and name.isprintable())
 
 
-def _partition(index: int, found: GroupOffset | None, code: ErrorCode) -> dict[str, Any]:
+def _partition(
+    index: int, found: GroupOffset | None, code: ErrorCode
+) -> OffsetFetchResponsePartitions:
     return {
         "partition_index": index,
         "committed_offset": found.offset if found else -1,

@@ -18,7 +18,8 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey
-from aquifer_broker.protocol.messages.produce import ZSTD_SINCE, ProduceRequest, key_of
+from aquifer_broker.protocol.messages.produce import ZSTD_SINCE
+from aquifer_broker.protocol.messages.requests import ProduceRequest
 from aquifer_broker.transactions.appender import checked_id
 
 _MAX_NAMED_RECORDS: Final = 1000
@@ -37,7 +38,7 @@ class BatchAdmission:
         self._records_to_name = _MAX_NAMED_RECORDS
         # Only the partitions of a transaction are handled concurrently.
         self._lock = None if body.transactional_id is None else asyncio.Lock()
-        self._repeats = _batches_by_partition(body, version)
+        self._repeats = _batches_by_partition(body)
 
     def check_repeats(self, key: TopicKey, index: int) -> None:
         """Raises `InvalidRequestError` for every batch of a partition that the request names too often."""
@@ -89,16 +90,12 @@ class BatchAdmission:
         return batch
 
 
-def _batches_by_partition(
-    body: ProduceRequest, version: int
-) -> Mapping[tuple[TopicKey, int], int] | None:
+def _batches_by_partition(body: ProduceRequest) -> Mapping[tuple[TopicKey, int], int] | None:
     """Counts the batches of each partition. Returns None if none exceeds the limit."""
     indexes = [data.index for topic in body.topic_data for data in topic.partition_data]
     if len(indexes) - len(set(indexes)) < BATCHES_PER_PARTITION.most:
         return None
     counts = Counter(
-        (key_of(topic, version), data.index)
-        for topic in body.topic_data
-        for data in topic.partition_data
+        (topic.topic_key, data.index) for topic in body.topic_data for data in topic.partition_data
     )
     return counts if max(counts.values()) > BATCHES_PER_PARTITION.most else None

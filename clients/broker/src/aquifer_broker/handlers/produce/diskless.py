@@ -24,11 +24,8 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
-from aquifer_broker.protocol.messages.produce import (
-    PartitionProduceData,
-    PartitionResponse,
-    ProduceRequest,
-)
+from aquifer_broker.protocol.messages.requests import PartitionProduceData, ProduceRequest
+from aquifer_broker.protocol.messages.responses import PartitionProduceResponse
 from aquifer_broker.transactions.appender import IMPLICIT_ADD_FROM_VERSION, checked_id
 from aquifer_broker.transactions.errors import TransactionError
 
@@ -91,7 +88,7 @@ class DisklessWrites:
         call: Call[ProduceRequest],
         topic: TopicInfo,
         run: Sequence[tuple[PartitionProduceData, BatchHeader]],
-    ) -> list[Callable[[], PartitionResponse]]:
+    ) -> list[Callable[[], PartitionProduceResponse]]:
         """Like `add`, for validated batches that are outside a transaction and stored as they were sent."""
         topic_id, name = topic.topic_id.raw, topic.name
         batches = [
@@ -110,7 +107,7 @@ class DisklessWrites:
         writer: WalWriter,
         partition: TopicIdPartition,
         batch: RecordBatch,
-    ) -> Callable[[], PartitionResponse]:
+    ) -> Callable[[], PartitionProduceResponse]:
         """Buffers a validated batch. The function returned gives its response once the future of `seal` is done."""
         self.batches.append((partition, batch.header))
         request = self._request = self._request or self._begin(call.body, call.version)
@@ -151,7 +148,7 @@ class DisklessWrites:
         partition: TopicIdPartition,
         batch: RecordBatch,
         request: WriteRequest,
-    ) -> Callable[[], PartitionResponse]:
+    ) -> Callable[[], PartitionProduceResponse]:
         """Adds the partition to the transaction during the upload.
 
         If that fails, the writer fails the batches behind it.
@@ -205,13 +202,13 @@ class DisklessWrites:
         )
 
 
-def _response(write: Write, *, was_added: bool = False) -> PartitionResponse:
+def _response(write: Write, *, was_added: bool = False) -> PartitionProduceResponse:
     result = write.result
     assert result is not None
     if was_added and result.error is ErrorCode.transaction_abortable:
         result = _NOT_ADDED
     error, message, base_offset, log_append_time_ms, log_start_offset = result
-    response: PartitionResponse = {
+    response: PartitionProduceResponse = {
         "index": write.partition.partition,
         # Many clients do not retry KAFKA_STORAGE_ERROR, and another broker may well succeed.
         "error_code": ErrorCode.not_leader_or_follower if error is _UNAVAILABLE else error,

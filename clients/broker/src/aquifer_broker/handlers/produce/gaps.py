@@ -11,7 +11,8 @@ from typing import Final
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.protocol.messages.produce import PartitionResponse, ProduceRequest, key_of
+from aquifer_broker.protocol.messages.requests import ProduceRequest
+from aquifer_broker.protocol.messages.responses import PartitionProduceResponse
 
 _PRODUCER_FIELDS: Final = struct.Struct(">43xqhii")
 _SEQUENCES: Final = 2**31
@@ -24,13 +25,13 @@ records, and the position in the request.
 """
 
 
-def sequenced_batches(body: ProduceRequest, version: int) -> list[SequencedBatch]:
+def sequenced_batches(body: ProduceRequest) -> list[SequencedBatch]:
     """The idempotent batches of a request. A transaction needs no help: a gap aborts it."""
     if body.transactional_id is not None:
         return []
     batches, position = [], 0
     for topic in body.topic_data:
-        name = hash(key_of(topic, version))
+        name = hash(topic.topic_key)
         for data in topic.partition_data:
             if data.records and len(data.records) >= _PRODUCER_FIELDS.size:
                 producer_id, epoch, first, count = _PRODUCER_FIELDS.unpack_from(data.records)
@@ -49,7 +50,7 @@ class SequenceGaps:
         self._errors: LRUCache[tuple[int, int], ErrorCode] = LRUCache(_MAX_GAPS)
 
     def propagate_errors(
-        self, batches: Sequence[SequencedBatch], results: Sequence[PartitionResponse]
+        self, batches: Sequence[SequencedBatch], results: Sequence[PartitionProduceResponse]
     ) -> None:
         """Rewrites final results. Each error is used once, so a real gap shows on the retry."""
         for key, first, count, position in batches:

@@ -38,15 +38,9 @@ from aquifer_broker.protocol.client import DEFAULT_WEIGHT, Client, Deferred
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey, millis
 from aquifer_broker.protocol.error_codes import error_code_of
-from aquifer_broker.protocol.messages.produce import (
-    PartitionProduceData,
-    PartitionResponse,
-    ProduceRequest,
-    ProduceResponse,
-    key_of,
-    refused,
-    topic_response,
-)
+from aquifer_broker.protocol.messages.produce import refused, topic_response
+from aquifer_broker.protocol.messages.requests import PartitionProduceData, ProduceRequest
+from aquifer_broker.protocol.messages.responses import PartitionProduceResponse, ProduceResponse
 from aquifer_broker.protocol.traffic_metrics import produced
 from aquifer_broker.replication.commits import PendingCommits
 
@@ -68,7 +62,7 @@ _TRANSACTION_ENDED: Final = frozenset(
     }
 )
 
-_Outcome = PartitionResponse | Callable[[], PartitionResponse]
+_Outcome = PartitionProduceResponse | Callable[[], PartitionProduceResponse]
 """A partition's response, or a function that returns it. Either is final once the request's commits have ended."""
 
 
@@ -95,16 +89,16 @@ class ProduceHandler:
     ) -> ProduceResponse | Deferred[ProduceResponse] | None:
         """Appends every partition in order; acks=0 gets no response, and a closed connection on an error."""
         self._services.hot.seen()
-        body, version = call.body, call.version
+        body = call.body
         commits = PendingCommits(millis(body.timeout) / 1000)
         admission = BatchAdmission(call, self._services.clock)
         traced: ProduceTrace | None = None
         span: Span = INVALID_SPAN
-        if self._sampler.takes(body, version):
-            traced = ProduceTrace(body, version, self._services.find_topic)
+        if self._sampler.takes(body):
+            traced = ProduceTrace(body, self._services.find_topic)
             span = traced.span
         diskless = DisklessWrites(self._services, call.client, span)
-        targets = [self._target(key_of(topic, version)) for topic in body.topic_data]
+        targets = [self._target(topic.topic_key) for topic in body.topic_data]
         if body.transactional_id is not None or not all(
             target.kind.is_diskless for target in targets
         ):
@@ -119,9 +113,9 @@ class ProduceHandler:
             _close_on_failure(outcomes)
             return None
         # A deferred response must not keep the request's records in memory.
-        topics = [(key_of(topic, version), len(topic.partition_data)) for topic in body.topic_data]
+        topics = [(topic.topic_key, len(topic.partition_data)) for topic in body.topic_data]
         respond = partial(
-            self._response, call.client.listener, topics, outcomes, sequenced_batches(body, version)
+            self._response, call.client.listener, topics, outcomes, sequenced_batches(body)
         )
         if traced is not None:
             respond = partial(traced.end_with, respond)
@@ -266,7 +260,7 @@ class ProduceHandler:
             return refused(data.index, ErrorCode.unknown_server_error)
         if info.size_bytes:
             produced(hosted.topic_id_partition.topic, info.size_bytes)
-        appended: PartitionResponse = {
+        appended: PartitionProduceResponse = {
             "index": data.index,
             "error_code": ErrorCode.none,
             "base_offset": info.first_offset,
@@ -280,7 +274,7 @@ class ProduceHandler:
 
     def _refusal(
         self, call: Call[ProduceRequest], target: _Target, index: int, code: ErrorCode
-    ) -> PartitionResponse:
+    ) -> PartitionProduceResponse:
         topic = target.topic
         if code is ErrorCode.policy_violation and target.linked and isinstance(topic, TopicInfo):
             return refused(index, code, target.linked.refusal(topic.name))
@@ -363,12 +357,12 @@ async def _when_committed(
     return respond()
 
 
-def _after_replication(appended: PartitionResponse, code: ErrorCode) -> None:
+def _after_replication(appended: PartitionProduceResponse, code: ErrorCode) -> None:
     if code:
         appended["error_code"], appended["base_offset"] = code, -1
 
 
-def _failed(index: int, error: AquiferError) -> PartitionResponse:
+def _failed(index: int, error: AquiferError) -> PartitionProduceResponse:
     if isinstance(error, StaleLeaderEpochError):
         # The producer named no epoch, so it cannot be fenced by one: it has to find the leader again.
         return refused(index, ErrorCode.not_leader_or_follower, str(error))

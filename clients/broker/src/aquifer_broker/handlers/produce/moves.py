@@ -8,12 +8,13 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Call
-from aquifer_broker.protocol.messages.produce import NodeEndpoint, PartitionResponse, refused
+from aquifer_broker.protocol.messages.produce import refused
+from aquifer_broker.protocol.messages.responses import PartitionProduceResponse, ProduceNodeEndpoint
 
 
 def sent_away(
     services: BrokerServices, call: Call, topic: TopicInfo, info: PartitionInfo
-) -> PartitionResponse:
+) -> PartitionProduceResponse:
     """Refuses a batch, and names a broker if the topic's kind does.
 
     Some clients refresh metadata only every few seconds.
@@ -30,8 +31,8 @@ def sent_away(
 
 
 def named_endpoints(
-    services: BrokerServices, listener: str, results: Iterable[PartitionResponse]
-) -> list[NodeEndpoint]:
+    services: BrokerServices, listener: str, results: Iterable[PartitionProduceResponse]
+) -> list[ProduceNodeEndpoint]:
     """The addresses of the leaders that refusals name."""
     ids = {
         result["current_leader"]["leader_id"] for result in results if "current_leader" in result

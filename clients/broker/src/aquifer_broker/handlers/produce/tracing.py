@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from aquifer_core.bounds.text import TRACED_BATCHES
 from aquifer_core.cluster_metadata.topology import TopicInfo
@@ -18,13 +18,8 @@ from opentelemetry import trace
 from opentelemetry.context import Context
 
 from aquifer_broker.protocol.entities import TopicKey
-from aquifer_broker.protocol.messages.produce import (
-    PartitionProduceData,
-    PartitionResponse,
-    ProduceRequest,
-    ProduceResponse,
-    key_of,
-)
+from aquifer_broker.protocol.messages.requests import PartitionProduceData, ProduceRequest
+from aquifer_broker.protocol.messages.responses import PartitionProduceResponse, ProduceResponse
 
 _TRACER: Final = trace.get_tracer("aquifer_broker")
 _LAST_OFFSET_DELTA: Final = struct.Struct(">23xi")
@@ -50,7 +45,7 @@ class ProduceSampler:
         self._free_s = -float("inf")
         self._topic_free_s: dict[int, float] = {}
 
-    def takes(self, body: ProduceRequest, version: int) -> bool:
+    def takes(self, body: ProduceRequest) -> bool:
         """Whether to trace the request."""
         if not self._is_limited:
             return self._ratio > 0 and random.random() < self._ratio
@@ -59,16 +54,16 @@ class ProduceSampler:
             return False
         for topic in body.topic_data:
             # A hash bounds memory for any topic name.
-            if self._topic_free_s.get(hash(key_of(topic, version)), now_s) <= now_s:
-                self._charge(body, version, now_s)
+            if self._topic_free_s.get(hash(topic.topic_key), now_s) <= now_s:
+                self._charge(body, now_s)
                 return True
         return False
 
-    def _charge(self, body: ProduceRequest, version: int, now_s: float) -> None:
+    def _charge(self, body: ProduceRequest, now_s: float) -> None:
         if len(self._topic_free_s) > _MAX_TOPICS:
             self._topic_free_s.clear()
         full_s = now_s - _BURST_S
-        batches = Counter(hash(key) for key, _ in _traced_batches(body, version))
+        batches = Counter(hash(key) for key, _ in _traced_batches(body))
         for key, count in batches.items():
             free_s = max(self._topic_free_s.get(key, full_s), full_s) + count / _TOPIC_BATCHES_PER_S
             # A busy topic also travels in the requests that are traced for others.
@@ -88,12 +83,10 @@ class ProduceTrace:
     """
 
     def __init__(
-        self, body: ProduceRequest, version: int, find_topic: Callable[[TopicKey], TopicInfo | None]
+        self, body: ProduceRequest, find_topic: Callable[[TopicKey], TopicInfo | None]
     ) -> None:
         self._start_ns = time.time_ns()
-        self._batches = [
-            _batch(key, find_topic(key), data) for key, data in _traced_batches(body, version)
-        ]
+        self._batches = [_batch(key, find_topic(key), data) for key, data in _traced_batches(body)]
         attributes: dict[str, str | int] = {
             semconv.ACKS.key: body.acks,
             semconv.BATCHES.key: sum(len(topic.partition_data) for topic in body.topic_data),
@@ -117,8 +110,8 @@ class ProduceTrace:
 
     def end_after(
         self,
-        stored: asyncio.Future[Any] | None,
-        outcomes: Sequence[PartitionResponse | Callable[[], PartitionResponse]],
+        stored: asyncio.Future[None] | None,
+        outcomes: Sequence[PartitionProduceResponse | Callable[[], PartitionProduceResponse]],
     ) -> None:
         """Ends the span of a request without a response, once its diskless batches, if any, have results."""
 
@@ -130,7 +123,7 @@ class ProduceTrace:
         else:
             stored.add_done_callback(end)
 
-    def _end(self, results: Sequence[PartitionResponse]) -> None:
+    def _end(self, results: Sequence[PartitionProduceResponse]) -> None:
         end_ns = time.time_ns()
         if len(results) == 1:
             _describe(self.span, self._batches[0], results[0])
@@ -146,11 +139,9 @@ class ProduceTrace:
         self.span.end(end_ns)
 
 
-def _traced_batches(
-    body: ProduceRequest, version: int
-) -> list[tuple[TopicKey, PartitionProduceData]]:
+def _traced_batches(body: ProduceRequest) -> list[tuple[TopicKey, PartitionProduceData]]:
     batches = (
-        (key_of(topic, version), data) for topic in body.topic_data for data in topic.partition_data
+        (topic.topic_key, data) for topic in body.topic_data for data in topic.partition_data
     )
     return list(islice(batches, TRACED_BATCHES.most))
 
@@ -169,7 +160,7 @@ def _batch(key: TopicKey, topic: TopicInfo | None, data: PartitionProduceData) -
     return _Batch(attributes, _LAST_OFFSET_DELTA.unpack_from(records)[0] if has_header else -1)
 
 
-def _describe(span: trace.Span, batch: _Batch, result: PartitionResponse) -> None:
+def _describe(span: trace.Span, batch: _Batch, result: PartitionProduceResponse) -> None:
     span.set_attributes(batch.attributes)
     if result["error_code"]:
         _fail(span, result)
@@ -178,7 +169,7 @@ def _describe(span: trace.Span, batch: _Batch, result: PartitionResponse) -> Non
         span.set_attributes(offset_attributes(first, first + batch.last_offset_delta))
 
 
-def _fail(span: trace.Span, result: PartitionResponse) -> None:
+def _fail(span: trace.Span, result: PartitionProduceResponse) -> None:
     """Marks a span as failed. It leaves out the error message, which may quote a record or a transactional id."""
     name = result["error_code"].name.upper()
     span.set_attribute(semconv.KAFKA_ERROR.key, name)

@@ -6,12 +6,11 @@ from collections.abc import Awaitable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import groupby
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.bounds.coordination import SHARE_SESSION_PARTITIONS
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from kio.schema.errors import ErrorCode
-from kio.schema.share_fetch.v2.request import ShareFetchRequest
 
 from aquifer_broker.coordination.assigned.assignors import PartitionKey, by_topic
 from aquifer_broker.coordination.assigned.values import GroupError
@@ -19,30 +18,33 @@ from aquifer_broker.coordination.limits import check
 from aquifer_broker.handlers.groups.heartbeats import error_fields, partition_key
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.handlers.share.offsets import initial_offset
-from aquifer_broker.handlers.share.read import ReadLimits, ShareRead
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import millis
+from aquifer_broker.handlers.share.read import ReadLimits, ReadResult, ShareRead
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import ErrorFields, millis, no_error
+from aquifer_broker.protocol.messages.requests import (
+    ShareAcknowledgementBatch,
+    ShareAcknowledgeRequest,
+    ShareFetchAcknowledgementBatch,
+    ShareFetchRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    ShareAcknowledgeResponse,
+    ShareFetchLeaderIdAndEpoch,
+    ShareFetchPartitionData,
+    ShareFetchResponse,
+)
 from aquifer_broker.share.manager import CLOSE_EPOCH, OPEN_EPOCH, ShareSession
 from aquifer_broker.share.window import Acknowledgement, AcknowledgeType
 
-_Results = dict[PartitionKey, dict[str, Any]]
+type _Body = ShareFetchRequest | ShareAcknowledgeRequest
+type _Batch = ShareFetchAcknowledgementBatch | ShareAcknowledgementBatch
+type _Errors = dict[PartitionKey, ErrorFields]
 
-_ACQUIRE_MODES_SINCE: Final = 2
-_RENEWALS_SINCE: Final = 2
 _MAX_MEMBER_ID_LENGTH: Final = 36
 # Clients repeat a failed fetch at once.
 _FAILURE_DELAY_S: Final = 0.1
 _MIN_LOAD_WAIT_S: Final = 0.5
-_ACKNOWLEDGED: Final = {
-    "error_code": ErrorCode.none,
-    "current_leader": {"leader_id": -1, "leader_epoch": -1},
-}
-_FETCHED: Final = {
-    **_ACKNOWLEDGED,
-    "acknowledge_error_code": ErrorCode.none,
-    "records": b"",
-    "acquired_records": (),
-}
+_NO_LEADER_HINT: Final[ShareFetchLeaderIdAndEpoch] = {"leader_id": -1, "leader_epoch": -1}
 
 
 class ShareHandlers:
@@ -52,7 +54,7 @@ class ShareHandlers:
         self._services = services
         self._shares = services.shares
 
-    async def fetch(self, call: Call[ShareFetchRequest]) -> Answer:
+    async def fetch(self, call: Call[ShareFetchRequest]) -> ShareFetchResponse:
         """Applies acknowledgements durably, then acquires records."""
         body, requested, started_s = call.body, _requested(call.body), time.monotonic()
         try:
@@ -62,23 +64,26 @@ class ShareHandlers:
             session = await self._session(call, requested)
         except (GroupError, AquiferError) as error:
             await asyncio.sleep(_FAILURE_DELAY_S)
-            return self._response(body, {}, _FETCHED) | error_fields(error)
+            return {**self._fetch_response(body, {}), **error_fields(error)}
         session.fetching.update(dict.fromkeys(requested))
         for topic in body.forgotten_topics_data:
             for number in topic.partitions:
                 session.forget(partition_key(topic.topic_id, number))
         results = {
-            key: {f"acknowledge_{name}": value for name, value in outcome.items()}
+            key: _fetched_partition(key, outcome)
             for key, outcome in (await self._acknowledge(session, call, requested)).items()
         }
         if session.fetching and limits.max_records > 0:
             async with self._services.partitions.readers:
                 outcomes = await self._read(session, call, limits, started_s)
             for key, outcome in outcomes.items():
-                results.setdefault(key, {}).update(outcome)
-        return self._response(body, results, _FETCHED)
+                results[key] = {
+                    **(results.get(key) or _fetched_partition(key, no_error())),
+                    **outcome,
+                }
+        return self._fetch_response(body, results)
 
-    async def acknowledge(self, call: Call) -> Answer:
+    async def acknowledge(self, call: Call[ShareAcknowledgeRequest]) -> ShareAcknowledgeResponse:
         """Applies acknowledgements durably."""
         body, requested = call.body, _requested(call.body)
         try:
@@ -89,16 +94,18 @@ class ShareHandlers:
             check(SHARE_SESSION_PARTITIONS, len(requested), ErrorCode.invalid_request)
             session = await self._session(call, ())
         except (GroupError, AquiferError) as error:
-            return self._response(body, {}, _ACKNOWLEDGED) | error_fields(error)
+            return {**self._acknowledge_response(body, {}), **error_fields(error)}
         results = await self._acknowledge(session, call, requested)
-        return self._response(body, results, _ACKNOWLEDGED)
+        return self._acknowledge_response(body, results)
 
     def _limits(self, call: Call[ShareFetchRequest]) -> ReadLimits:
         body = call.body
-        mode = body.share_acquire_mode if call.version >= _ACQUIRE_MODES_SINCE else 0
+        mode = body.share_acquire_mode
         if mode not in (0, 1):
             raise InvalidRequestError(f"unknown acquire mode {mode}")
-        if _renews(call) and any((body.max_wait, body.min_bytes, body.max_bytes, body.max_records)):
+        if body.is_renew_ack and any(
+            (body.max_wait, body.min_bytes, body.max_bytes, body.max_records)
+        ):
             raise InvalidRequestError("a request that renews locks must set its fetch limits to 0")
         return ReadLimits(
             max_wait_s=millis(body.max_wait) / 1000,
@@ -108,9 +115,9 @@ class ShareHandlers:
             exact=mode == 1,
         )
 
-    async def _session(self, call: Call, fetched: Collection[PartitionKey]) -> ShareSession:
+    async def _session(self, call: Call[_Body], fetched: Collection[PartitionKey]) -> ShareSession:
         body = call.body
-        if not body.group_id or not 0 < len(body.member_id or "") <= _MAX_MEMBER_ID_LENGTH:
+        if not body.group_id or not body.member_id or len(body.member_id) > _MAX_MEMBER_ID_LENGTH:
             raise InvalidRequestError(
                 f"a group id and a member id of up to {_MAX_MEMBER_ID_LENGTH} characters are required"
             )
@@ -120,12 +127,16 @@ class ShareHandlers:
         )
 
     async def _acknowledge(
-        self, session: ShareSession, call: Call, requested: Mapping[PartitionKey, Sequence[Any]]
-    ) -> _Results:
-        body, renews = call.body, _renews(call)
+        self,
+        session: ShareSession,
+        call: Call[_Body],
+        requested: Mapping[PartitionKey, Sequence[_Batch]],
+    ) -> _Errors:
+        """Applies the acknowledgements, and returns the outcome for each requested partition."""
+        body = call.body
 
         async def apply(key: PartitionKey) -> None:
-            acknowledgements = _acknowledgements(requested[key], renews=renews)
+            acknowledgements = _acknowledgements(requested[key], renews=body.is_renew_ack)
             if any(run.kind is AcknowledgeType.RENEW for run in acknowledgements):
                 name = "share.renew.acknowledge.enable"
                 if not self._services.groups.configs.value(session.group_id, name):
@@ -136,24 +147,27 @@ class ShareHandlers:
         failures |= await _failures({key: apply(key) for key in keys})
         if body.share_session_epoch == CLOSE_EPOCH:
             await self._shares.close(session)
-        return {key: failures.get(key, {}) for key in requested}
+        return {key: failures.get(key) or no_error() for key in requested}
 
     def _authorize(
         self, call: Call, keys: list[PartitionKey]
-    ) -> tuple[list[PartitionKey], _Results]:
+    ) -> tuple[list[PartitionKey], _Errors]:
         """The partitions that the client may read, and the errors of the others."""
-        denied: _Results = {}
+        denied: _Errors = {}
         if call.allows_topic is not None:
             for key in keys:
                 if (topic := self._services.view.topic_by_id(key[0])) is None:
-                    denied[key] = {"error_code": ErrorCode.unknown_topic_id}
+                    denied[key] = {"error_code": ErrorCode.unknown_topic_id, "error_message": None}
                 elif not call.allows_topic(topic.name):
-                    denied[key] = {"error_code": ErrorCode.topic_authorization_failed}
+                    denied[key] = {
+                        "error_code": ErrorCode.topic_authorization_failed,
+                        "error_message": None,
+                    }
         return [key for key in keys if key not in denied], denied
 
     async def _read(
         self, session: ShareSession, call: Call, limits: ReadLimits, started_s: float
-    ) -> _Results:
+    ) -> Mapping[PartitionKey, ErrorFields | ReadResult]:
         """Acquires records from the session's partitions.
 
         Time spent on the store counts towards the wait, because clients derive their timeout from
@@ -178,9 +192,27 @@ class ShareHandlers:
         await read.run()
         if read.results and not any("records" in result for result in read.results.values()):
             await asyncio.sleep(_FAILURE_DELAY_S)
-        return failures | read.results
+        return {**failures, **read.results}
 
-    def _response(self, body: Any, results: _Results, defaults: Mapping[str, Any]) -> Answer:
+    def _fetch_response(
+        self, body: ShareFetchRequest, results: Mapping[PartitionKey, ShareFetchPartitionData]
+    ) -> ShareFetchResponse:
+        return {
+            "error_code": ErrorCode.none,
+            "acquisition_lock_timeout": self._shares.settings(body.group_id or "").lock_ms,
+            "responses": [
+                {
+                    "topic_id": topic_id,
+                    "partitions": [results[topic_id, number] for number in numbers],
+                }
+                for topic_id, numbers in by_topic(results).items()
+            ],
+            "node_endpoints": (),
+        }
+
+    def _acknowledge_response(
+        self, body: ShareAcknowledgeRequest, outcomes: _Errors
+    ) -> ShareAcknowledgeResponse:
         return {
             "error_code": ErrorCode.none,
             "acquisition_lock_timeout": self._shares.settings(body.group_id or "").lock_ms,
@@ -188,19 +220,37 @@ class ShareHandlers:
                 {
                     "topic_id": topic_id,
                     "partitions": [
-                        {"partition_index": number, **defaults, **results[topic_id, number]}
+                        {
+                            "partition_index": number,
+                            "current_leader": _NO_LEADER_HINT,
+                            **outcomes[topic_id, number],
+                        }
                         for number in numbers
                     ],
                 }
-                for topic_id, numbers in by_topic(results).items()
+                for topic_id, numbers in by_topic(outcomes).items()
             ],
             "node_endpoints": (),
         }
 
 
-async def _failures(work: Mapping[PartitionKey, Awaitable[None]]) -> _Results:
+def _fetched_partition(key: PartitionKey, acknowledged: ErrorFields) -> ShareFetchPartitionData:
+    """Returns a partition without records, with the outcome of its acknowledgements."""
+    _, number = key
+    return {
+        "partition_index": number,
+        "error_code": ErrorCode.none,
+        "acknowledge_error_code": acknowledged["error_code"],
+        "acknowledge_error_message": acknowledged["error_message"],
+        "current_leader": _NO_LEADER_HINT,
+        "records": b"",
+        "acquired_records": (),
+    }
+
+
+async def _failures(work: Mapping[PartitionKey, Awaitable[None]]) -> _Errors:
     """Runs the partitions' work concurrently and returns the errors."""
-    failures: _Results = {}
+    failures: _Errors = {}
 
     async def run(key: PartitionKey) -> None:
         try:
@@ -212,13 +262,9 @@ async def _failures(work: Mapping[PartitionKey, Awaitable[None]]) -> _Results:
     return failures
 
 
-def _renews(call: Call) -> bool:
-    return call.version >= _RENEWALS_SINCE and call.body.is_renew_ack
-
-
-def _requested(body: Any) -> dict[PartitionKey, list[Any]]:
+def _requested(body: _Body) -> dict[PartitionKey, list[_Batch]]:
     """The acknowledgement batches of each partition in a request."""
-    requested: dict[PartitionKey, list[Any]] = {}
+    requested: dict[PartitionKey, list[_Batch]] = {}
     for topic in body.topics:
         for partition in topic.partitions:
             key = partition_key(topic.topic_id, partition.partition_index)
@@ -226,7 +272,7 @@ def _requested(body: Any) -> dict[PartitionKey, list[Any]]:
     return requested
 
 
-def _acknowledgements(batches: Sequence[Any], *, renews: bool) -> list[Acknowledgement]:
+def _acknowledgements(batches: Sequence[_Batch], *, renews: bool) -> list[Acknowledgement]:
     """Validates batches and merges runs of equal types."""
     highest = AcknowledgeType.RENEW if renews else AcknowledgeType.REJECT
     runs: list[Acknowledgement] = []

@@ -3,12 +3,14 @@
 import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final, TypedDict
 
 from aquifer_core.cluster_metadata.groups import ShareState
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
+from kio.schema.list_offsets.v7 import response as kio_v7
 
 from aquifer_broker.config.keys.group_keys import reset_duration_ms
 from aquifer_broker.coordination.assigned.assignors import PartitionKey
@@ -17,12 +19,32 @@ from aquifer_broker.coordination.limits import in_turns
 from aquifer_broker.handlers.groups.heartbeats import error_fields
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.hosting.partition import Partition
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import no_error
 from aquifer_broker.protocol.group_repeats import distinct_groups
+from aquifer_broker.protocol.messages.peer_requests import (
+    PeerListOffsetsPartition,
+    PeerListOffsetsRequest,
+)
+from aquifer_broker.protocol.messages.requests import (
+    AlterShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsRequestGroup,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AlterShareGroupOffsetsResponse,
+    AlterShareGroupOffsetsResponsePartition,
+    AlterShareGroupOffsetsResponseTopic,
+    DeleteShareGroupOffsetsResponse,
+    DescribeShareGroupOffsetsResponse,
+    DescribeShareGroupOffsetsResponseGroup,
+    DescribeShareGroupOffsetsResponsePartition,
+    DescribeShareGroupOffsetsResponseTopic,
+)
 from aquifer_broker.protocol.versions import ApiKey
 
 _LATEST: Final = -1
-_LIST_OFFSETS_VERSION: Final = 7
 _LAG_TIMEOUT_S: Final = 5.0
 
 
@@ -46,14 +68,19 @@ async def _list_offsets(
     services: BrokerServices, leader: int, topic: str, numbers: Collection[int], timestamp: int
 ) -> dict[int, int]:
     """Offsets by partition number, without the partitions that failed."""
-    partitions = [{"partition_index": number, "timestamp": timestamp} for number in numbers]
-    request = {
+    partitions: list[PeerListOffsetsPartition] = [
+        {"partition_index": number, "timestamp": timestamp} for number in numbers
+    ]
+    request: PeerListOffsetsRequest = {
         "replica_id": -1,
         "isolation_level": 0,
         "topics": [{"name": topic, "partitions": partitions}],
     }
     peer = services.peers.peer(leader, "share offsets")
-    [found] = (await peer.request(ApiKey.LIST_OFFSETS, _LIST_OFFSETS_VERSION, request)).topics
+    response: kio_v7.ListOffsetsResponse = await peer.request(
+        ApiKey.LIST_OFFSETS, kio_v7.ListOffsetsResponse.__version__, request
+    )
+    [found] = response.topics
     return {part.partition_index: part.offset for part in found.partitions if not part.error_code}
 
 
@@ -65,23 +92,28 @@ class ShareOffsetsHandlers:
         self._groups = services.groups
         self._view = services.view
 
-    async def describe(self, call: Call) -> Answer:
+    async def describe(
+        self, call: Call[DescribeShareGroupOffsetsRequest]
+    ) -> DescribeShareGroupOffsetsResponse:
         """Start offsets and lag; -1 where unknown."""
-        groups = []
+        groups: list[DescribeShareGroupOffsetsResponseGroup] = []
         async for group in in_turns(distinct_groups(call.body.groups)):
             try:
-                result = {"error_code": ErrorCode.none, "topics": await self._describe_group(group)}
+                topics = await self._describe_group(group)
+                groups.append({"group_id": group.group_id, **no_error(), "topics": topics})
             except Exception as error:
-                result = {**error_fields(error), "topics": ()}
-            groups.append({"group_id": group.group_id, **result})
+                groups.append({"group_id": group.group_id, **error_fields(error), "topics": ()})
         return {"groups": groups}
 
-    async def alter(self, call: Call) -> Answer:
+    async def alter(
+        self, call: Call[AlterShareGroupOffsetsRequest]
+    ) -> AlterShareGroupOffsetsResponse:
         """Sets start offsets of an empty group and clears their delivery history."""
         states: dict[PartitionKey, ShareState] = {}
-        responses = []
+        responses: list[AlterShareGroupOffsetsResponseTopic] = []
         for requested in call.body.topics:
-            topic, partitions = self._view.topic(requested.topic_name), []
+            topic = self._view.topic(requested.topic_name)
+            partitions: list[AlterShareGroupOffsetsResponsePartition] = []
             for partition in requested.partitions:
                 number, code = partition.partition_index, ErrorCode.none
                 if topic is None or topic.partition(number) is None:
@@ -100,7 +132,9 @@ class ShareOffsetsHandlers:
             return {**error_fields(error), "responses": ()}
         return {"error_code": ErrorCode.none, "responses": responses}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(
+        self, call: Call[DeleteShareGroupOffsetsRequest]
+    ) -> DeleteShareGroupOffsetsResponse:
         """Deletes an empty group's state for whole topics."""
         group_id = call.body.group_id
         topics = {
@@ -127,12 +161,15 @@ class ShareOffsetsHandlers:
                     "error_code": ErrorCode.none
                     if topic and topic.topic_id in deleted
                     else unknown,
+                    "error_message": None,
                 }
                 for name, topic in topics.items()
             ],
         }
 
-    async def _describe_group(self, requested: Any) -> list[dict[str, Any]]:
+    async def _describe_group(
+        self, requested: DescribeShareGroupOffsetsRequestGroup
+    ) -> list[DescribeShareGroupOffsetsResponseTopic]:
         self._services.placement.coordination(requested.group_id)
         await self._groups.check_id(requested.group_id)
         stored: dict[str, dict[int, ShareState]] = {}
@@ -157,7 +194,7 @@ class ShareOffsetsHandlers:
 
     async def _describe_topic(
         self, name: str, numbers: Collection[int], states: Mapping[int, ShareState]
-    ) -> dict[str, Any]:
+    ) -> DescribeShareGroupOffsetsResponseTopic:
         topic = self._view.topic(name)
         infos = {number: info for number in states if topic and (info := topic.partition(number))}
         ends: dict[int, int] = {}
@@ -166,7 +203,7 @@ class ShareOffsetsHandlers:
             with suppress(AquiferError, TimeoutError):
                 async with asyncio.timeout(_LAG_TIMEOUT_S):
                     ends |= await _list_offsets(self._services, leader, name, led, _LATEST)
-        partitions = [
+        partitions: list[DescribeShareGroupOffsetsResponsePartition] = [
             {
                 "partition_index": number,
                 "start_offset": states[number].start_offset if number in states else -1,
@@ -179,7 +216,12 @@ class ShareOffsetsHandlers:
         return {**_named(name, topic), "partitions": partitions}
 
 
-def _named(name: str, topic: TopicInfo | None) -> dict[str, Any]:
+class _TopicFields(TypedDict):
+    topic_name: str
+    topic_id: KafkaUuid | None
+
+
+def _named(name: str, topic: TopicInfo | None) -> _TopicFields:
     return {"topic_name": name, "topic_id": topic.topic_id if topic else None}
 
 

@@ -5,7 +5,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final, TypedDict
 
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
@@ -16,6 +16,7 @@ from aquifer_broker.handlers.fetch.read import FetchPass, FetchTarget, Partition
 from aquifer_broker.handlers.fetch.remote import read_remote
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.log.values import FetchIsolation
+from aquifer_broker.protocol.messages.responses import AcquiredRecords
 from aquifer_broker.protocol.traffic_metrics import fetched
 from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.share.manager import ShareSession
@@ -38,6 +39,15 @@ class ReadLimits:
     exact: bool
 
 
+class ReadResult(TypedDict, total=False):
+    """The keys of a partition in a ShareFetch response that a read sets: its error or its records."""
+
+    error_code: ErrorCode
+    error_message: str | None
+    records: bytes
+    acquired_records: Sequence[AcquiredRecords]
+
+
 class ShareRead:
     """One long poll.
 
@@ -55,7 +65,7 @@ class ShareRead:
         limits: ReadLimits,
         keys: list[PartitionKey],
     ) -> None:
-        self.results: dict[PartitionKey, dict[str, Any]] = {}
+        self.results: dict[PartitionKey, ReadResult] = {}
         self._services = services
         self._session = session
         self._limits = limits
@@ -182,7 +192,7 @@ class ShareRead:
         self._remaining -= sum(run.last_offset - run.first_offset + 1 for run in acquired)
         self.results[key] = {
             "records": records,
-            "acquired_records": [offsets._asdict() for offsets in acquired],
+            "acquired_records": list(map(_described, acquired)),
         }
         del session.fetching[key]
         session.fetching[key] = None
@@ -198,6 +208,14 @@ def _offsets(batches: Sequence[RecordBatch], read: PartitionRead) -> Iterator[Ba
         )
         deliverable = batch.record_count > 0 and not (batch.is_control or is_aborted)
         yield Batch(batch.base_offset, batch.last_offset, deliverable)
+
+
+def _described(run: Acquired) -> AcquiredRecords:
+    return {
+        "first_offset": run.first_offset,
+        "last_offset": run.last_offset,
+        "delivery_count": run.delivery_count,
+    }
 
 
 def _overlaps(batch: RecordBatch, acquired: Sequence[Acquired]) -> bool:

@@ -2,8 +2,8 @@
 
 import functools
 import time
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Final
 
 from aquifer_core.bounds.coordination import REGEX_MATCHING
 from aquifer_core.cluster_metadata.transactions import (
@@ -16,7 +16,21 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.coordination.limits import GroupError, check, in_turns
 from aquifer_broker.coordination.regex import checked_regex
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.requests import (
+    DescribeProducersRequest,
+    DescribeTransactionsRequest,
+    ListTransactionsRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    DescribeProducersPartitionResponse,
+    DescribeProducersResponse,
+    DescribeProducersTopicResponse,
+    DescribeTransactionsResponse,
+    DescribeTransactionsTransactionState,
+    ListTransactionsResponse,
+    ProducerState,
+)
 from aquifer_broker.transactions.errors import TransactionError
 from aquifer_broker.transactions.requests import by_topic
 
@@ -32,12 +46,12 @@ class DescribeProducersHandler:
     def __init__(self, services: BrokerServices) -> None:
         self._partitions = services.partitions
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[DescribeProducersRequest]) -> DescribeProducersResponse:
         """Lists the producers of each partition."""
         behind = await self._partitions.catch_up(
             (topic.name, topic.partition_indexes) for topic in call.body.topics
         )
-        topics = []
+        topics: list[DescribeProducersTopicResponse] = []
         for topic in call.body.topics:
             partitions = await call.pace.map(
                 functools.partial(self._describe, behind, topic.name), topic.partition_indexes
@@ -46,13 +60,15 @@ class DescribeProducersHandler:
             await call.pace.pause()
         return {"topics": topics}
 
-    def _describe(self, behind: set[tuple[str, int]], topic: str, index: int) -> dict[str, Any]:
+    def _describe(
+        self, behind: set[tuple[str, int]], topic: str, index: int
+    ) -> DescribeProducersPartitionResponse:
         partition = self._partitions.get(topic, index) or self._partitions.leader(topic, index)
         if (topic, index) in behind:
             partition = ErrorCode.not_leader_or_follower
         if isinstance(partition, ErrorCode):
             return {"partition_index": index, "error_code": partition, "active_producers": ()}
-        producers = [
+        producers: list[ProducerState] = [
             {
                 "producer_id": producer.producer_id,
                 "producer_epoch": producer.producer_epoch,
@@ -76,12 +92,14 @@ class DescribeTransactionsHandler:
     def __init__(self, services: BrokerServices) -> None:
         self._coordinator = services.transactions.coordinator
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(
+        self, call: Call[DescribeTransactionsRequest]
+    ) -> DescribeTransactionsResponse:
         """Describes ids that this broker coordinates."""
         keys = in_turns(dict.fromkeys(call.body.transactional_ids))
         return {"transaction_states": [await self._describe(key) async for key in keys]}
 
-    async def _describe(self, key: str) -> dict[str, Any]:
+    async def _describe(self, key: str) -> DescribeTransactionsTransactionState:
         try:
             code, state = ErrorCode.none, await self._coordinator.describe(key)
         except TransactionError as error:
@@ -104,20 +122,20 @@ class DescribeTransactionsHandler:
 class ListTransactionsHandler(ApiHandler):
     """Serves ListTransactions v0 to v2."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[ListTransactionsRequest]) -> ListTransactionsResponse:
         """Lists the ids that this broker coordinates and that pass every filter."""
-        regex = getattr(call.body, "transactional_id_pattern", None)
+        regex = call.body.transactional_id_pattern
         try:
             pattern = checked_regex(regex) if regex else None
             states = await self._services.transactions.coordinator.describe_all()
             if pattern is not None:
-                states = await _matching(call, pattern, states)
+                states = await _matching(call, pattern.fullmatch, states)
         except GroupError as error:
             return {"error_code": error.kafka_error_code, "transaction_states": ()}
         except TransactionError:
             return {"error_code": ErrorCode.coordinator_load_in_progress, "transaction_states": ()}
         phases, producer_ids = set(call.body.state_filters), set(call.body.producer_id_filters)
-        duration_ms = getattr(call.body, "duration_filter", -1)
+        duration_ms = call.body.duration_filter
         now_ms = self._services.clock.now_ms()
         return {
             "error_code": ErrorCode.none,
@@ -136,12 +154,14 @@ class ListTransactionsHandler(ApiHandler):
         }
 
 
-async def _matching(call: Call, pattern: Any, states: Sequence[Transaction]) -> list[Transaction]:
+async def _matching(
+    call: Call, matches: Callable[[str], object], states: Sequence[Transaction]
+) -> list[Transaction]:
     """The transactions whose whole id matches. One match can use up a slice, so each is followed by a pause."""
     found, used_s = [], 0.0
     for state in states:
         started_s = time.thread_time()
-        if pattern.fullmatch(state.transactional_id):
+        if matches(state.transactional_id):
             found.append(state)
         used_s += time.thread_time() - started_s
         check(REGEX_MATCHING, int(used_s * 1000), ErrorCode.invalid_regular_expression)

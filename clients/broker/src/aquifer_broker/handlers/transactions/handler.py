@@ -1,7 +1,7 @@
 """AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn and WriteTxnMarkers."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Protocol
 
 from aquifer_core.bounds.coordination import (
     GROUP_ID,
@@ -16,10 +16,38 @@ from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.classic.values import MemberIdentity
 from aquifer_broker.coordination.limits import check
-from aquifer_broker.handlers.groups.offsets import OffsetCommitHandler
+from aquifer_broker.handlers.groups.offsets import OffsetCommitting
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.messages.requests import (
+    AddOffsetsToTxnRequest,
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnTopic,
+    EndTxnRequest,
+    TxnOffsetCommitRequest,
+    WritableTxnMarker,
+    WriteTxnMarkersRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AddOffsetsToTxnResponse,
+    AddPartitionsToTxnResponse,
+    AddPartitionsToTxnResult,
+    AddPartitionsToTxnTopicResult,
+    EndTxnResponse,
+    TxnOffsetCommitResponse,
+    WritableTxnMarkerResult,
+    WritableTxnMarkerTopicResult,
+    WriteTxnMarkersResponse,
+)
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
+
+
+class _NamesProducer(Protocol):
+    @property
+    def producer_id(self) -> int: ...
+
+    @property
+    def producer_epoch(self) -> int: ...
 
 
 def client_error(error: TransactionError, *, knows_fenced: bool) -> ErrorCode:
@@ -32,7 +60,7 @@ def client_error(error: TransactionError, *, knows_fenced: bool) -> ErrorCode:
 class AddPartitionsToTxnHandler(ApiHandler):
     """Serves AddPartitionsToTxn: v0 to v3 for producers, v4 and v5 for partition leaders."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[AddPartitionsToTxnRequest]) -> AddPartitionsToTxnResponse:
         """Adds all partitions of a transaction or none."""
         body = call.body
         if call.version < 4:
@@ -47,7 +75,7 @@ class AddPartitionsToTxnHandler(ApiHandler):
                 add=True,
             )
             return {"results_by_topic_v3_and_below": topics}
-        results = [
+        results: list[AddPartitionsToTxnResult] = [
             {
                 "transactional_id": transaction.transactional_id,
                 "topic_results": await self._results(
@@ -63,8 +91,14 @@ class AddPartitionsToTxnHandler(ApiHandler):
         return {"error_code": ErrorCode.none, "results_by_transaction": results}
 
     async def _results(
-        self, call: Call, key: str, producer: ProducerIdentity, topics: Any, *, add: bool
-    ) -> list[dict[str, Any]]:
+        self,
+        call: Call,
+        key: str,
+        producer: ProducerIdentity,
+        topics: Sequence[AddPartitionsToTxnTopic],
+        *,
+        add: bool,
+    ) -> list[AddPartitionsToTxnTopicResult]:
         codes = {
             (topic.name, index): ErrorCode.unknown_topic_or_partition
             for topic in topics
@@ -111,7 +145,7 @@ class AddOffsetsToTxnHandler:
         self._coordinator = services.transactions.coordinator
         self._groups = services.groups
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[AddOffsetsToTxnRequest]) -> AddOffsetsToTxnResponse:
         """Lets the transaction commit group offsets."""
         try:
             with coordinator_errors():
@@ -124,13 +158,25 @@ class AddOffsetsToTxnHandler:
         return {"error_code": ErrorCode.none}
 
 
-class TxnOffsetCommitHandler(OffsetCommitHandler):
+class TxnOffsetCommitHandler(OffsetCommitting[TxnOffsetCommitRequest]):
     """Serves TxnOffsetCommit v0 to v5."""
 
-    async def _commit(self, body: Any, offsets: Sequence[GroupOffset]) -> ErrorCode:
+    async def __call__(self, call: Call[TxnOffsetCommitRequest]) -> TxnOffsetCommitResponse:
+        """Stages the valid offsets in the transaction, with one shared result."""
+        results = await self._results(call, retention_ms=None)
+        return {
+            "topics": [
+                {"name": topic.name, "partitions": partitions}
+                for topic, partitions in zip(call.body.topics, results, strict=True)
+            ]
+        }
+
+    async def _commit(
+        self, call: Call[TxnOffsetCommitRequest], offsets: Sequence[GroupOffset]
+    ) -> ErrorCode:
+        body = call.body
         identity = MemberIdentity(
-            member_id=getattr(body, "member_id", ""),
-            group_instance_id=getattr(body, "group_instance_id", None),
+            member_id=body.member_id, group_instance_id=body.group_instance_id
         )
         try:
             await self._check_ids(body.transactional_id, body.group_id)
@@ -139,11 +185,11 @@ class TxnOffsetCommitHandler(OffsetCommitHandler):
                 _producer(body),
                 offsets,
                 group_id=body.group_id,
-                member=(identity, getattr(body, "generation_id_or_member_epoch", -1)),
-                add=body.__version__ >= 5,
+                member=(identity, body.generation_id_or_member_epoch),
+                add=call.version >= 5,
             )
         except TransactionError as error:
-            if error.kafka_error_code is ErrorCode.transaction_abortable and body.__version__ < 4:
+            if error.kafka_error_code is ErrorCode.transaction_abortable and call.version < 4:
                 return ErrorCode.invalid_txn_state
             if error.kafka_error_code is ErrorCode.concurrent_transactions:
                 return ErrorCode.coordinator_load_in_progress
@@ -166,7 +212,7 @@ class EndTxnHandler:
     def __init__(self, services: BrokerServices) -> None:
         self._coordinator = services.transactions.coordinator
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[EndTxnRequest]) -> EndTxnResponse:
         """Responds once the decision is durable."""
         body, code, producer = call.body, ErrorCode.none, NO_PRODUCER
         try:
@@ -191,7 +237,7 @@ class WriteTxnMarkersHandler:
     def __init__(self, services: BrokerServices) -> None:
         self._markers = services.transactions.markers
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[WriteTxnMarkersRequest]) -> WriteTxnMarkersResponse:
         """Responds once the markers are replicated."""
         markers = []
         for marker in call.body.markers:
@@ -199,14 +245,14 @@ class WriteTxnMarkersHandler:
             await call.pace.pause()
         return {"markers": markers}
 
-    async def _write(self, marker: Any) -> dict[str, Any]:
+    async def _write(self, marker: WritableTxnMarker) -> WritableTxnMarkerResult:
         codes = await self._markers.write(
             _producer(marker),
             {(topic.name, index) for topic in marker.topics for index in topic.partition_indexes},
             commit=marker.transaction_result,
             coordinator_epoch=marker.coordinator_epoch,
         )
-        topics = [
+        topics: list[WritableTxnMarkerTopicResult] = [
             {
                 "name": topic.name,
                 "partitions": [
@@ -219,5 +265,5 @@ class WriteTxnMarkersHandler:
         return {"producer_id": marker.producer_id, "topics": topics}
 
 
-def _producer(request: Any) -> ProducerIdentity:
+def _producer(request: _NamesProducer) -> ProducerIdentity:
     return ProducerIdentity(request.producer_id, request.producer_epoch)

@@ -1,16 +1,16 @@
 """InitProducerId."""
 
-from typing import Any
-
 import structlog
 from aquifer_core.cluster_metadata.transactions import NO_PRODUCER, ProducerIdentity
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.services import ApiHandler
 from aquifer_broker.handlers.transactions.handler import client_error
-from aquifer_broker.protocol.dispatch import Answer, Call
+from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import coordinator_error_code
+from aquifer_broker.protocol.messages.requests import InitProducerIdRequest
+from aquifer_broker.protocol.messages.responses import InitProducerIdResponse
 from aquifer_broker.transactions.errors import TransactionError
 
 logger = structlog.get_logger(__name__)
@@ -19,7 +19,7 @@ logger = structlog.get_logger(__name__)
 class InitProducerIdHandler(ApiHandler):
     """Serves InitProducerId v0 to v5."""
 
-    async def __call__(self, call: Call) -> Answer:
+    async def __call__(self, call: Call[InitProducerIdRequest]) -> InitProducerIdResponse:
         """Gives a producer its id and epoch.
 
         Without a transactional id the producer id is always new, also for an epoch bump (KIP-360).
@@ -38,11 +38,9 @@ class InitProducerIdHandler(ApiHandler):
             "producer_epoch": producer.epoch,
         }
 
-    async def _initialize(self, body: Any) -> ProducerIdentity:
+    async def _initialize(self, body: InitProducerIdRequest) -> ProducerIdentity:
         services = self._services
-        expected = ProducerIdentity(
-            getattr(body, "producer_id", -1), getattr(body, "producer_epoch", -1)
-        )
+        expected = ProducerIdentity(body.producer_id, body.producer_epoch)
         if body.transactional_id == "" or expected.count(-1) == 1:
             raise TransactionError(ErrorCode.invalid_request)
         if body.transactional_id is None:

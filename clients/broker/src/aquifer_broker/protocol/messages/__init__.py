@@ -1,5 +1,5 @@
-"""Static types of the busiest APIs, for all their versions.
+"""The types of Kafka's messages. One type serves all versions of a message.
 
-A request is a kio entity, of which the Protocols list what the broker reads. A field that is
-`Annotated` exists only from that version on, or only in that range of versions.
+`make messages` generates `requests`, `responses`, `peer_requests` and `apis`. The other modules are
+written by hand.
 """

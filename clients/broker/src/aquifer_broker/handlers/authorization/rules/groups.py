@@ -1,63 +1,128 @@
 """Rules for classic, consumer and share groups."""
 
-from collections import defaultdict
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Iterable, Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.handlers.authorization import denials
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.authorization.rules.parts import (
+    Check,
     ElementRule,
-    NextHandler,
-    failed_partitions,
     on_cluster,
     on_group,
-    on_topic,
     on_transaction,
-    with_body,
 )
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.dispatch import Call, Handler
+from aquifer_broker.protocol.entities import HasErrorCode, error_only
+from aquifer_broker.protocol.messages.requests import (
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupHeartbeatRequest,
+    DeleteGroupsRequest,
+    DescribeGroupsRequest,
+    FindCoordinatorRequest,
+    ListGroupsRequest,
+    ShareGroupDescribeRequest,
+    ShareGroupHeartbeatRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    ConsumerGroupDescribeAssignment,
+    ConsumerGroupDescribedGroup,
+    ConsumerGroupDescribeResponse,
+    Coordinator,
+    DeletableGroupResult,
+    DeleteGroupsResponse,
+    DescribeGroupsDescribedGroup,
+    DescribeGroupsResponse,
+    FindCoordinatorResponse,
+    ListGroupsResponse,
+    ShareGroupDescribeAssignment,
+    ShareGroupDescribedGroup,
+    ShareGroupDescribeResponse,
+)
 
-_KEY_TYPES_SINCE: Final = 1
 _BATCHED_KEYS_SINCE: Final = 4
 _DESCRIBE_GROUP: Final = on_group(Operation.DESCRIBE)
-_COORDINATOR_CHECKS: Final = {0: _DESCRIBE_GROUP, 1: on_transaction(Operation.DESCRIBE)}
-_COMMITTED: Final = ElementRule(
-    on_topic(Operation.DESCRIBE),
-    failed_partitions("partition_indexes", committed_offset=-1, metadata=""),
+_COORDINATOR_CHECKS: Final[Mapping[int, Check[str]]] = {
+    0: _DESCRIBE_GROUP,
+    1: on_transaction(Operation.DESCRIBE),
+}
+"""By the type of the key."""
+
+DELETE_GROUPS: Final = ElementRule[
+    DeleteGroupsRequest, DeleteGroupsResponse, str, DeletableGroupResult
+](
+    check=on_group(Operation.DELETE),
+    failure=denials.deleted_group,
+    elements=lambda body: body.groups_names,
+    with_elements=lambda body, allowed: replace(body, groups_names=allowed),
+    results=lambda response: response["results"],
+    response=lambda results: {"results": results},
 )
-_SHARE_OFFSETS: Final = ElementRule(
-    on_topic(Operation.DESCRIBE), failed_partitions(start_offset=-1)
+
+DESCRIBE_GROUPS: Final = ElementRule[
+    DescribeGroupsRequest, DescribeGroupsResponse, str, DescribeGroupsDescribedGroup
+](
+    check=_DESCRIBE_GROUP,
+    failure=denials.classic_group,
+    elements=lambda body: body.groups,
+    with_elements=lambda body, allowed: replace(body, groups=allowed),
+    results=lambda response: response["groups"],
+    response=lambda results: {"groups": results},
+)
+
+_CONSUMER_GROUPS: Final = ElementRule[
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, str, ConsumerGroupDescribedGroup
+](
+    check=_DESCRIBE_GROUP,
+    failure=denials.consumer_group,
+    elements=lambda body: body.group_ids,
+    with_elements=lambda body, allowed: replace(body, group_ids=allowed),
+    results=lambda response: response["groups"],
+    response=lambda results: {"groups": results},
+)
+
+_SHARE_GROUPS: Final = ElementRule[
+    ShareGroupDescribeRequest, ShareGroupDescribeResponse, str, ShareGroupDescribedGroup
+](
+    check=_DESCRIBE_GROUP,
+    failure=denials.share_group,
+    elements=lambda body: body.group_ids,
+    with_elements=lambda body, allowed: replace(body, group_ids=allowed),
+    results=lambda response: response["groups"],
+    response=lambda results: {"groups": results},
 )
 
 
-def failed_group(requested: Any, code: ErrorCode) -> Answer:
-    """A group with one error code."""
-    return Sparse(group_id=getattr(requested, "group_id", requested), error_code=code)
-
-
-async def find_coordinator(call: Call, access: Access, handler: NextHandler) -> Any:
+async def find_coordinator(
+    call: Call[FindCoordinatorRequest],
+    access: Access,
+    handler: Handler[FindCoordinatorRequest, FindCoordinatorResponse],
+) -> FindCoordinatorResponse:
     """Describe on the group or the transactional id."""
-    is_batch = call.version >= _BATCHED_KEYS_SINCE
+    check = _COORDINATOR_CHECKS.get(call.body.key_type, on_cluster(Operation.CLUSTER_ACTION))
+    if call.version < _BATCHED_KEYS_SINCE:
+        code = check(access, call.body.key)
+        return denials.single_coordinator(call.body, code) if code else await handler(call)
+    rule = ElementRule[FindCoordinatorRequest, FindCoordinatorResponse, str, Coordinator](
+        check=check,
+        failure=denials.coordinator,
+        elements=lambda body: body.coordinator_keys,
+        with_elements=lambda body, allowed: replace(body, coordinator_keys=allowed),
+        results=lambda response: response["coordinators"],
+        response=lambda results: {"coordinators": results},
+    )
+    return await rule(call, access, handler)
 
-    def failure(key: str, code: ErrorCode) -> Answer:
-        return Sparse({"key": key} if is_batch else {}, error_code=code, node_id=-1, port=-1)
 
-    key_type = call.body.key_type if call.version >= _KEY_TYPES_SINCE else 0
-    check = _COORDINATOR_CHECKS.get(key_type, on_cluster(Operation.CLUSTER_ACTION))
-    if is_batch:
-        return await ElementRule(check, failure, "coordinator_keys", "coordinators")(
-            call, access, handler
-        )
-    code = check(access, call.body.key)
-    return failure(call.body.key, code) if code else await handler(call)
-
-
-async def list_groups(call: Call, access: Access, handler: NextHandler) -> Any:
+async def list_groups(
+    call: Call[ListGroupsRequest],
+    access: Access,
+    handler: Handler[ListGroupsRequest, ListGroupsResponse],
+) -> ListGroupsResponse:
     """All groups with Describe on the cluster; otherwise those with Describe."""
     response = await handler(call)
     if not access.allows(Operation.DESCRIBE, ResourceType.CLUSTER):
@@ -69,95 +134,71 @@ async def list_groups(call: Call, access: Access, handler: NextHandler) -> Any:
     return response
 
 
-async def offset_fetch(call: Call, access: Access, handler: NextHandler) -> Any:
-    """Describe on each group and topic."""
-    body = call.body
-    if call.version >= 8:
-        return await _offsets_of_groups(call, access, handler, _COMMITTED, "name")
-    if code := _DESCRIBE_GROUP(access, body):
-        return _COMMITTED.fail_all(body, code) if call.version == 1 else Sparse(error_code=code)
-    if body.topics is not None:
-        return await _COMMITTED(call, access, handler)
-    response = await handler(call)
-    response["topics"] = [
-        topic for topic in response["topics"] if access.can_describe(topic["name"])
-    ]
-    return response
-
-
-def describe_share_offsets(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
-    """Describe on each group and topic."""
-    return _offsets_of_groups(call, access, handler, _SHARE_OFFSETS, "topic_name")
-
-
-async def _offsets_of_groups(
-    call: Call, access: Access, handler: NextHandler, topics: ElementRule, name_field: str
-) -> Answer:
-    """Checks each group and its topics.
-
-    The handler gets all allowed groups at once, so that it can merge repeated ones.
-    """
-    groups, denied = await ElementRule(_DESCRIBE_GROUP, failed_group).split(
-        call, access, call.body.groups
-    )
-    asked = []
-    failures: dict[str, list[Answer]] = defaultdict(list)
-    unchecked: set[str] = set()
-    for group in groups:
-        allowed = None
-        if group.topics is not None:
-            allowed, failed = await topics.split(call, access, group.topics)
-            failures[group.group_id] += failed
-        if not allowed:
-            unchecked.add(group.group_id)
-        asked.append(replace(group, topics=allowed))
-        await call.pace.pause()
-
-    def filtered(result: Answer) -> Answer:
-        is_checked = result["group_id"] not in unchecked
-        visible = [
-            topic
-            for topic in result["topics"]
-            if is_checked or access.can_describe(topic.get(name_field) or "")
-        ]
-        return type(result)(result, topics=visible + failures.pop(result["group_id"], []))
-
-    results = (await handler(with_body(call, groups=tuple(asked))))["groups"] if asked else ()
-    return {"groups": [*await call.pace.map(filtered, results), *denied]}
-
-
-async def subscription(call: Call, access: Access, handler: NextHandler) -> Any:
+async def subscription[
+    Body: ConsumerGroupHeartbeatRequest | ShareGroupHeartbeatRequest,
+    Response: HasErrorCode,
+](call: Call[Body], access: Access, handler: Handler[Body, Response]) -> Response:
     """Describe on every subscribed topic. A regular expression matches only such topics."""
     for name in call.body.subscribed_topic_names or ():
         if code := access.check(Operation.DESCRIBE, ResourceType.TOPIC, name):
-            return Sparse(error_code=code)
+            return error_only(code)
         await call.pace.pause()
     return await handler(replace(call, allows_topic=access.can_describe))
 
 
-async def describe_members(call: Call, access: Access, handler: NextHandler) -> Any:
-    """Describe on each group, and on every topic assigned in it."""
+async def describe_consumer_groups(
+    call: Call[ConsumerGroupDescribeRequest],
+    access: Access,
+    handler: Handler[ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse],
+) -> ConsumerGroupDescribeResponse:
+    """Describe on each group, and on every topic that is or will be assigned in it."""
 
-    def visible(group: Answer) -> Answer:
-        names = {
-            topic["topic_name"]
-            for member in group.get("members", ())
-            for field in ("assignment", "target_assignment")
-            if field in member
-            for topic in member[field]["topic_partitions"]
-        }
-        for name in names:
-            if code := access.check(Operation.DESCRIBE, ResourceType.TOPIC, name):
-                return failed_group(group["group_id"], code)
-        return group
+    def visible(group: ConsumerGroupDescribedGroup) -> ConsumerGroupDescribedGroup:
+        assignments = (
+            assignment
+            for member in group["members"]
+            for assignment in (member["assignment"], member["target_assignment"])
+        )
+        code = _check_assigned_topics(access, assignments)
+        return denials.consumer_group(group["group_id"], code) if code else group
 
-    response = await ElementRule(_DESCRIBE_GROUP, failed_group, "group_ids", "groups")(
-        call, access, handler
-    )
+    response = await _CONSUMER_GROUPS(call, access, handler)
     return {"groups": await call.pace.map(visible, response["groups"])}
 
 
-def share_session(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
+async def describe_share_groups(
+    call: Call[ShareGroupDescribeRequest],
+    access: Access,
+    handler: Handler[ShareGroupDescribeRequest, ShareGroupDescribeResponse],
+) -> ShareGroupDescribeResponse:
+    """Describe on each group, and on every topic that is assigned in it."""
+
+    def visible(group: ShareGroupDescribedGroup) -> ShareGroupDescribedGroup:
+        code = _check_assigned_topics(access, (member["assignment"] for member in group["members"]))
+        return denials.share_group(group["group_id"], code) if code else group
+
+    response = await _SHARE_GROUPS(call, access, handler)
+    return {"groups": await call.pace.map(visible, response["groups"])}
+
+
+def _check_assigned_topics(
+    access: Access,
+    assignments: Iterable[ConsumerGroupDescribeAssignment | ShareGroupDescribeAssignment],
+) -> ErrorCode:
+    names = {
+        topic["topic_name"]
+        for assignment in assignments
+        for topic in assignment["topic_partitions"]
+    }
+    for name in names:
+        if code := access.check(Operation.DESCRIBE, ResourceType.TOPIC, name):
+            return code
+    return ErrorCode.none
+
+
+def share_session[Body, Response](
+    call: Call[Body], access: Access, handler: Handler[Body, Response]
+) -> Awaitable[Response]:
     """Read on each topic. The handler checks, because a session includes partitions of earlier requests."""
     return handler(
         replace(

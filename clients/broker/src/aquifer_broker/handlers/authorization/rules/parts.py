@@ -1,69 +1,92 @@
-"""Building blocks of rules. A rule removes what is denied from a request, and adds Kafka's errors to the response."""
+"""Building blocks of rules.
 
-from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass, replace
-from typing import Any
+A rule stands between the dispatcher and an API's handler. It removes what is denied from a request,
+and adds Kafka's errors to the response.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
 
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.handlers.authorization.access import Access
-from aquifer_broker.handlers.services import topic_key
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
+from aquifer_broker.protocol.dispatch import Call, Handler, with_body
+from aquifer_broker.protocol.entities import HasErrorCode, NamesTopic, error_only
 
-NextHandler = Callable[[Call], Awaitable[Any]]
-Rule = Callable[[Call, Access, NextHandler], Awaitable[Any]]
-Check = Callable[[Access, Any], ErrorCode]
+type Rule[Body, Response] = Callable[
+    [Call[Body], Access, Handler[Body, Response]], Awaitable[Response]
+]
+type Check[Subject] = Callable[[Access, Subject], ErrorCode]
 """Decides on a request's body or on one of its elements."""
-Failure = Callable[[Any, ErrorCode], Answer]
-"""The response to a denied body or element."""
+type Failure[Subject, Result] = Callable[[Subject, ErrorCode], Result]
+"""Returns the response to a denied body, or the result of a denied element."""
 
 
-def unrestricted(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
+class _NamesGroup(Protocol):
+    @property
+    def group_id(self) -> str | None: ...
+
+
+class _NamesTransaction(Protocol):
+    @property
+    def transactional_id(self) -> str: ...
+
+
+def unrestricted[Body, Response](
+    call: Call[Body], access: Access, handler: Handler[Body, Response]
+) -> Awaitable[Response]:
     """The rule of an API that needs no permission."""
     del access
     return handler(call)
 
 
-def with_body[Body](call: Call[Body], **fields: Any) -> Call[Body]:
-    """The call with some fields of its body replaced."""
-    return replace(call, request=replace(call.request, body=replace(call.request.body, **fields)))
-
-
-def on_cluster(operation: Operation) -> Check:
+def on_cluster(operation: Operation) -> Check[object]:
     """Requires an operation on the cluster."""
     return lambda access, _: access.check(operation, ResourceType.CLUSTER)
 
 
-def on_topic(operation: Operation) -> Check:
+def on_topic(operation: Operation) -> Check[NamesTopic]:
     """Requires an operation on an element's topic."""
     return lambda access, requested: access.check_topic(operation, requested)
 
 
-def on_group(operation: Operation) -> Check:
+def on_group(operation: Operation) -> Check[_NamesGroup | str]:
     """Requires an operation on a group id, or on an element's `group_id`."""
     return lambda access, item: access.check(
-        operation, ResourceType.GROUP, getattr(item, "group_id", item) or ""
+        operation, ResourceType.GROUP, item if isinstance(item, str) else item.group_id or ""
     )
 
 
-def on_transaction(operation: Operation) -> Check:
+def on_transaction(operation: Operation) -> Check[_NamesTransaction | str]:
     """Requires an operation on a transactional id, or on a body's `transactional_id`."""
     return lambda access, item: access.check(
-        operation, ResourceType.TRANSACTIONAL_ID, getattr(item, "transactional_id", item) or ""
+        operation,
+        ResourceType.TRANSACTIONAL_ID,
+        item if isinstance(item, str) else item.transactional_id,
     )
 
 
-def error_only(_: Any, code: ErrorCode) -> Answer:
-    """A response with only an error code."""
-    return Sparse(error_code=code)
+def requires[Body, Response: HasErrorCode](
+    *checks: Check[Body], then: Rule[Body, Response] = unrestricted
+) -> Rule[Body, Response]:
+    """Returns a rule that answers the first failed check with only its error code."""
+
+    def failure(_: Body, code: ErrorCode) -> Response:
+        return error_only(code)
+
+    return denies_with(failure, *checks, then=then)
 
 
-def requires(*checks: Check, failure: Failure = error_only, then: Rule = unrestricted) -> Rule:
-    """A rule that fails the whole request at the first failed check."""
+def denies_with[Body, Response](
+    failure: Failure[Body, Response],
+    *checks: Check[Body],
+    then: Rule[Body, Response] = unrestricted,
+) -> Rule[Body, Response]:
+    """Returns a rule that answers the first failed check with `failure`."""
 
-    async def rule(call: Call, access: Access, handler: NextHandler) -> Any:
+    async def rule(call: Call[Body], access: Access, handler: Handler[Body, Response]) -> Response:
         for check in checks:
             if code := check(access, call.body):
                 return failure(call.body, code)
@@ -72,87 +95,68 @@ def requires(*checks: Check, failure: Failure = error_only, then: Rule = unrestr
     return rule
 
 
-def failed_topic(requested: Any, code: ErrorCode) -> Answer:
-    """A topic with one error code."""
-    return Sparse(topic_key(requested), error_code=code)
+async def split[Element, Result](
+    call: Call,
+    access: Access,
+    elements: Iterable[Element],
+    check: Check[Element],
+    failure: Failure[Element, Result],
+) -> tuple[tuple[Element, ...], list[Result]]:
+    """Returns the allowed elements of a request, and the results of the denied ones."""
+    allowed, failed = [], []
+
+    def decide(element: Element) -> None:
+        if code := check(access, element):
+            failed.append(failure(element, code))
+        else:
+            allowed.append(element)
+
+    await call.pace.map(decide, elements)
+    return tuple(allowed), failed
 
 
-def failed_partitions(
-    request_field: str = "partitions",
-    response_field: str = "partitions",
-    index_field: str = "partition_index",
-    error_field: str = "error_code",
-    **values: Any,
-) -> Failure:
-    """A topic with the error and `values` on each partition."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ElementRule[Body, Response: Mapping[str, object], Element, Result]:
+    """A rule that checks each element of an array in the request, such as each topic.
 
-    def failure(requested: Any, code: ErrorCode) -> Answer:
-        partitions = [
-            Sparse({index_field: _partition_index(partition), error_field: code}, **values)
-            for partition in getattr(requested, request_field)
-        ]
-        return Sparse(topic_key(requested), **{response_field: partitions})
+    The handler gets the allowed elements. The results of the denied ones follow its results.
 
-    return failure
-
-
-@dataclass(frozen=True, slots=True)
-class ElementRule:
-    """A rule that checks each element of a list in the request, and reports denials in a list of the response.
-
-    The handler is skipped if all are denied, because an empty list can mean "everything", unless `always_handle`.
+    Attributes:
+        elements: Gets the array from a request.
+        with_elements: Returns a request with another array.
+        results: Gets the elements' results from a response.
+        response: Returns the response that has these results, and no error of its own.
+        always_handle: The handler runs even if all elements are denied. By default it does not,
+            because an empty array can mean "everything".
     """
 
-    check: Check
-    failure: Failure
-    request_field: str = "topics"
-    response_field: str = "topics"
+    check: Check[Element]
+    failure: Failure[Element, Result]
+    elements: Callable[[Body], Iterable[Element]]
+    with_elements: Callable[[Body, tuple[Element, ...]], Body]
+    results: Callable[[Response], Sequence[Result]]
+    response: Callable[[Sequence[Result]], Response]
     always_handle: bool = False
 
-    async def __call__(self, call: Call, access: Access, handler: NextHandler) -> Any:
+    async def __call__(
+        self, call: Call[Body], access: Access, handler: Handler[Body, Response]
+    ) -> Response:
         """Serves the allowed elements."""
-        allowed, failed = await self.split(call, access, getattr(call.body, self.request_field))
+        elements = self.elements(call.body)
+        allowed, failed = await split(call, access, elements, self.check, self.failure)
         if not failed:
             return await handler(call)
         if not allowed and not self.always_handle:
-            return Sparse({self.response_field: failed})
-        response = await handler(with_body(call, **{self.request_field: allowed}))
-        if not response.get("error_code"):
-            response[self.response_field] = [*response[self.response_field], *failed]
-        return response
+            return self.response(failed)
+        response = await handler(with_body(call, self.with_elements(call.body, allowed)))
+        if response.get("error_code"):
+            return response
+        return self.response([*self.results(response), *failed])
 
-    async def split(
-        self, call: Call, access: Access, items: Iterable[Any]
-    ) -> tuple[tuple[Any, ...], list[Answer]]:
-        """The allowed elements, and the responses to the others."""
-        allowed, failed = [], []
+    def fail_all(self, body: Body, code: ErrorCode) -> Response:
+        """Returns the response in which every element has the error."""
+        return self.response([self.failure(element, code) for element in self.elements(body)])
 
-        def decide(item: Any) -> None:
-            if code := self.check(access, item):
-                failed.append(self.failure(item, code))
-            else:
-                allowed.append(item)
-
-        await call.pace.map(decide, items)
-        return tuple(allowed), failed
-
-    def fail_all(self, body: Any, code: ErrorCode) -> Answer:
-        """The response in which every element has the error."""
-        return Sparse(
-            {
-                self.response_field: [
-                    self.failure(element, code) for element in getattr(body, self.request_field)
-                ]
-            }
-        )
-
-    def requiring(self, *checks: Check) -> Rule:
-        """This rule, with earlier checks whose failure is reported on every element."""
-        return requires(*checks, failure=self.fail_all, then=self)
-
-
-def _partition_index(partition: Any) -> Any:
-    for name in ("partition_index", "partition", "index"):
-        if hasattr(partition, name):
-            return getattr(partition, name)
-    return partition
+    def requiring(self, *checks: Check[Body]) -> Rule[Body, Response]:
+        """Returns this rule with earlier checks, whose failure is reported on every element."""
+        return denies_with(self.fail_all, *checks, then=self)

@@ -1,45 +1,68 @@
 """Rules for records and topics."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Operation, ResourceType
 from aquifer_core.errors import InvalidRequestError
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.handlers.authorization import denials
 from aquifer_broker.handlers.authorization.access import Access
-from aquifer_broker.handlers.authorization.rules.parts import (
-    ElementRule,
-    NextHandler,
-    failed_topic,
-    on_topic,
-    with_body,
-)
+from aquifer_broker.handlers.authorization.rules.parts import ElementRule, on_topic, split
 from aquifer_broker.protocol.client import Deferred
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
-from aquifer_broker.protocol.messages.fetch import FetchRequest, FetchResponse, replica_id_of
-from aquifer_broker.protocol.messages.produce import (
+from aquifer_broker.protocol.dispatch import Call, Handler, with_body
+from aquifer_broker.protocol.messages.fetch import replica_id_of
+from aquifer_broker.protocol.messages.produce import ProduceAnswer, refused, topic_response
+from aquifer_broker.protocol.messages.requests import (
+    CreatableTopic,
+    CreatePartitionsRequest,
+    CreatePartitionsTopic,
+    CreateTopicsRequest,
+    DeleteRecordsRequest,
+    DeleteRecordsTopic,
+    DeleteTopicsRequest,
+    DeleteTopicState,
+    DescribeTopicPartitionsRequest,
+    FetchRequest,
+    ListOffsetsRequest,
+    ListOffsetsTopic,
+    MetadataRequest,
+    MetadataRequestTopic,
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderTopic,
     ProduceRequest,
-    ProduceResponse,
     TopicProduceData,
-    TopicResponse,
-    key_of,
-    refused,
-    topic_response,
+)
+from aquifer_broker.protocol.messages.responses import (
+    CreatableTopicResult,
+    CreatePartitionsResponse,
+    CreatePartitionsTopicResult,
+    CreateTopicsResponse,
+    DeletableTopicResult,
+    DeleteRecordsResponse,
+    DeleteRecordsTopicResult,
+    DeleteTopicsResponse,
+    DescribeTopicPartitionsResponse,
+    FetchResponse,
+    ListOffsetsResponse,
+    ListOffsetsTopicResponse,
+    MetadataResponse,
+    OffsetForLeaderEpochResponse,
+    OffsetForLeaderTopicResult,
+    ProduceResponse,
+    TopicProduceResponse,
 )
 
 _ATTRIBUTES_LOW_BYTE: Final = 22
 _TRANSACTIONAL: Final = 0x10
-_OPTIONAL_AUTO_CREATION_SINCE: Final = 4
-
-ProduceAnswer = ProduceResponse | Deferred[ProduceResponse] | None
-NextProduce = Callable[[Call[ProduceRequest]], Awaitable[ProduceAnswer]]
+_NULLABLE_NAMES_SINCE: Final = 12
+_DELETION_BY_ID_SINCE: Final = 6
 
 
 async def produce(
-    call: Call[ProduceRequest], access: Access, handler: NextProduce
+    call: Call[ProduceRequest], access: Access, handler: Handler[ProduceRequest, ProduceAnswer]
 ) -> ProduceAnswer:
     """Write on each topic, and on the transactional id."""
     denial = _check_transaction(access, call.body)
@@ -48,7 +71,7 @@ async def produce(
     def decide(topic: TopicProduceData) -> None:
         if code := denial or access.check_topic(Operation.WRITE, topic):
             partitions = [refused(partition.index, code) for partition in topic.partition_data]
-            failed.append(topic_response(key_of(topic, call.version), partitions))
+            failed.append(topic_response(topic.topic_key, partitions))
         else:
             allowed.append(topic)
 
@@ -78,14 +101,14 @@ def has_transactional_batch(body: ProduceRequest) -> bool:
 
 async def _produce_partly(
     call: Call[ProduceRequest],
-    handler: NextProduce,
+    handler: Handler[ProduceRequest, ProduceAnswer],
     allowed: list[TopicProduceData],
-    failed: list[TopicResponse],
+    failed: list[TopicProduceResponse],
 ) -> ProduceAnswer:
     def merge(response: ProduceResponse) -> ProduceResponse:
         return {"responses": [*response["responses"], *failed]}
 
-    result = await handler(with_body(call, topic_data=allowed))
+    result = await handler(with_body(call, replace(call.body, topic_data=tuple(allowed))))
     if result is None:
         raise InvalidRequestError(
             "not authorized with acks=0: closing the connection to notify the producer"
@@ -94,13 +117,13 @@ async def _produce_partly(
 
 
 def fetch(
-    call: Call[FetchRequest], access: Access, handler: NextHandler
+    call: Call[FetchRequest], access: Access, handler: Handler[FetchRequest, FetchResponse]
 ) -> Awaitable[FetchResponse]:
     """Read on each topic, which in a session the request need not name.
 
     The handler itself refuses a replica id from anyone but that broker.
     """
-    if replica_id_of(call.body, call.version) < 0:
+    if replica_id_of(call.body) < 0:
 
         def may_read(name: str) -> bool:
             return not access.check(Operation.READ, ResourceType.TOPIC, name)
@@ -110,30 +133,30 @@ def fetch(
     return handler(call)
 
 
-def check_epoch_lookup(access: Access, requested: Any) -> ErrorCode:
+def _check_epoch_lookup(access: Access, requested: OffsetForLeaderTopic) -> ErrorCode:
     """ClusterAction on the cluster, or Describe on the topic."""
     if access.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER):
         return ErrorCode.none
     return access.check_topic(Operation.DESCRIBE, requested)
 
 
-async def metadata(call: Call, access: Access, handler: NextHandler) -> Any:
+async def metadata(
+    call: Call[MetadataRequest], access: Access, handler: Handler[MetadataRequest, MetadataResponse]
+) -> MetadataResponse:
     """Describe on each topic, and Create to create it. A denied topic does not reveal whether it exists."""
     body, services = call.body, access.services
     if body.topics is None or (call.version == 0 and not body.topics):
         return await handler(replace(call, allows_topic=access.can_describe))
-    creates = services.config.auto_create_topics and (
-        call.version < _OPTIONAL_AUTO_CREATION_SINCE or body.allow_auto_topic_creation
-    )
+    creates = services.config.auto_create_topics and body.allow_auto_topic_creation
 
-    def check(access: Access, requested: Any) -> ErrorCode:
+    def check(access: Access, requested: MetadataRequestTopic) -> ErrorCode:
         code = access.check_topic(Operation.DESCRIBE, requested)
-        if not code and creates and services.topic_of(requested) is None:
-            return _check_create(access, requested)
+        if not code and creates and services.find_topic(requested.topic_key) is None:
+            return _check_topic_or_cluster(access, Operation.CREATE, requested.name or "")
         return code
 
-    allowed, failed = await ElementRule(check, failed_topic).split(call, access, body.topics)
-    if call.version < 12:
+    allowed, failed = await split(call, access, body.topics, check, denials.metadata_topic)
+    if call.version < _NULLABLE_NAMES_SINCE:
         for topic in failed:
             topic["name"] = topic["name"] or ""
 
@@ -142,66 +165,93 @@ async def metadata(call: Call, access: Access, handler: NextHandler) -> Any:
 
     # A topic may be deleted after its check. In v0 an empty list selects all topics.
     allows_topic = may_create if allowed else lambda _: False
-    response = await handler(replace(with_body(call, topics=allowed), allows_topic=allows_topic))
+    narrowed = with_body(call, replace(body, topics=allowed))
+    response = await handler(replace(narrowed, allows_topic=allows_topic))
     response["topics"] = [*response["topics"], *failed]
     return response
 
 
-async def describe_topic_partitions(call: Call, access: Access, handler: NextHandler) -> Any:
+async def describe_topic_partitions(
+    call: Call[DescribeTopicPartitionsRequest],
+    access: Access,
+    handler: Handler[DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse],
+) -> DescribeTopicPartitionsResponse:
     """Describe on each topic. The handler filters, so that its cursor names no topic that ACLs deny."""
     response = await handler(replace(call, allows_topic=access.can_describe))
-    _, failed = await ElementRule(on_topic(Operation.DESCRIBE), failed_topic).split(
-        call, access, call.body.topics
+    _, failed = await split(
+        call, access, call.body.topics, on_topic(Operation.DESCRIBE), denials.described_topic
     )
     response["topics"] = [*response["topics"], *failed]
     return response
 
 
-async def create_topics(call: Call, access: Access, handler: NextHandler) -> Any:
+async def create_topics(
+    call: Call[CreateTopicsRequest],
+    access: Access,
+    handler: Handler[CreateTopicsRequest, CreateTopicsResponse],
+) -> CreateTopicsResponse:
     """Create on the cluster or the topic; DescribeConfigs to see the resulting configuration."""
-    response = await ElementRule(_check_create, failed_topic)(call, access, handler)
+    response = await _CREATE_TOPICS(call, access, handler)
     for topic in response["topics"]:
         if not topic["error_code"] and not access.allows(
             Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC, topic["name"]
         ):
-            topic.update(
-                topic_config_error_code=ErrorCode.topic_authorization_failed,
-                num_partitions=-1,
-                replication_factor=-1,
-                configs=(),
-            )
+            topic["topic_config_error_code"] = ErrorCode.topic_authorization_failed
+            topic["num_partitions"] = topic["replication_factor"] = -1
+            topic["configs"] = ()
     return response
 
 
-def delete_topics(call: Call, access: Access, handler: NextHandler) -> Awaitable[Any]:
+def delete_topics(
+    call: Call[DeleteTopicsRequest],
+    access: Access,
+    handler: Handler[DeleteTopicsRequest, DeleteTopicsResponse],
+) -> Awaitable[DeleteTopicsResponse]:
     """Delete on the cluster, or Describe and Delete on the topic."""
+    if call.version < _DELETION_BY_ID_SINCE:
+        return _DELETE_TOPICS_BY_NAME(call, access, handler)
 
-    def failure(requested: Any, code: ErrorCode) -> Answer:
-        if isinstance(requested, str):
-            return Sparse(name=requested, error_code=code)
-        name = access.topic_name(requested)
-        is_visible = name is not None and access.can_describe(name)
-        return Sparse(failed_topic(requested, code), name=name if is_visible else requested.name)
+    def failure(requested: DeleteTopicState, code: ErrorCode) -> DeletableTopicResult:
+        result, name = denials.deleted_topic(requested, code), access.topic_name(requested)
+        if name is not None and access.can_describe(name):
+            result["name"] = name
+        return result
 
-    request_field = "topics" if call.version >= 6 else "topic_names"
-    return ElementRule(_check_delete, failure, request_field, "responses")(call, access, handler)
+    rule = ElementRule[
+        DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState, DeletableTopicResult
+    ](
+        check=_check_requested_deletion,
+        failure=failure,
+        elements=lambda body: body.topics,
+        with_elements=lambda body, allowed: replace(body, topics=allowed),
+        results=lambda response: response["responses"],
+        response=lambda results: {"responses": results},
+    )
+    return rule(call, access, handler)
 
 
-def _check_create(access: Access, requested: Any) -> ErrorCode:
+def _check_create(access: Access, requested: CreatableTopic) -> ErrorCode:
     return _check_topic_or_cluster(access, Operation.CREATE, requested.name)
 
 
-def _check_delete(access: Access, requested: Any) -> ErrorCode:
-    name, topic_id = getattr(requested, "name", requested), getattr(requested, "topic_id", None)
-    if (name is None) == (topic_id is None):
+def _check_requested_deletion(access: Access, requested: DeleteTopicState) -> ErrorCode:
+    """Checks a topic of DeleteTopics v6, which must have either a name or an id."""
+    if (requested.name is None) == (requested.topic_id is None):
         return ErrorCode.invalid_request
-    if name is None:
-        if (name := access.topic_name(requested)) is None:
-            return ErrorCode.unknown_topic_id
-    elif not access.allows(Operation.DELETE, ResourceType.CLUSTER) and not access.can_describe(
-        name
-    ):
-        return access.record((Operation.DELETE, ResourceType.TOPIC, name), allowed=False)
+    if requested.name is not None:
+        return _check_deletion_by_name(access, requested.name)
+    name = access.topic_name(requested)
+    return ErrorCode.unknown_topic_id if name is None else _check_deletion(access, name)
+
+
+def _check_deletion_by_name(access: Access, name: str) -> ErrorCode:
+    """A client that may not describe the topic is denied without learning whether it exists."""
+    if access.allows(Operation.DELETE, ResourceType.CLUSTER) or access.can_describe(name):
+        return _check_deletion(access, name)
+    return access.record((Operation.DELETE, ResourceType.TOPIC, name), allowed=False)
+
+
+def _check_deletion(access: Access, name: str) -> ErrorCode:
     code = _check_topic_or_cluster(access, Operation.DELETE, name)
     if code and access.services.view.topic(name) is None:
         return ErrorCode.unknown_topic_or_partition
@@ -212,3 +262,76 @@ def _check_topic_or_cluster(access: Access, operation: Operation, name: str) -> 
     if not access.is_protected(name) and access.allows(operation, ResourceType.CLUSTER):
         return access.record((operation, ResourceType.TOPIC, name), allowed=True)
     return access.check(operation, ResourceType.TOPIC, name)
+
+
+_CREATE_TOPICS: Final = ElementRule[
+    CreateTopicsRequest, CreateTopicsResponse, CreatableTopic, CreatableTopicResult
+](
+    check=_check_create,
+    failure=denials.created_topic,
+    elements=lambda body: body.topics,
+    with_elements=lambda body, allowed: replace(body, topics=allowed),
+    results=lambda response: response["topics"],
+    response=lambda results: {"topics": results},
+)
+
+_DELETE_TOPICS_BY_NAME: Final = ElementRule[
+    DeleteTopicsRequest, DeleteTopicsResponse, str, DeletableTopicResult
+](
+    check=_check_deletion_by_name,
+    failure=denials.deleted_topic,
+    elements=lambda body: body.topic_names,
+    with_elements=lambda body, allowed: replace(body, topic_names=allowed),
+    results=lambda response: response["responses"],
+    response=lambda results: {"responses": results},
+)
+
+CREATE_PARTITIONS: Final = ElementRule[
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    CreatePartitionsTopic,
+    CreatePartitionsTopicResult,
+](
+    check=on_topic(Operation.ALTER),
+    failure=denials.created_partitions,
+    elements=lambda body: body.topics,
+    with_elements=lambda body, allowed: replace(body, topics=allowed),
+    results=lambda response: response["results"],
+    response=lambda results: {"results": results},
+)
+
+DELETE_RECORDS: Final = ElementRule[
+    DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic, DeleteRecordsTopicResult
+](
+    check=on_topic(Operation.DELETE),
+    failure=denials.deleted_records,
+    elements=lambda body: body.topics,
+    with_elements=lambda body, allowed: replace(body, topics=allowed),
+    results=lambda response: response["topics"],
+    response=lambda results: {"topics": results},
+)
+
+LIST_OFFSETS: Final = ElementRule[
+    ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListOffsetsTopicResponse
+](
+    check=on_topic(Operation.DESCRIBE),
+    failure=denials.listed_offsets,
+    elements=lambda body: body.topics,
+    with_elements=lambda body, allowed: replace(body, topics=allowed),
+    results=lambda response: response["topics"],
+    response=lambda results: {"topics": results},
+)
+
+OFFSET_FOR_LEADER_EPOCH: Final = ElementRule[
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+    OffsetForLeaderTopic,
+    OffsetForLeaderTopicResult,
+](
+    check=_check_epoch_lookup,
+    failure=denials.epoch_ends,
+    elements=lambda body: body.topics,
+    with_elements=lambda body, allowed: replace(body, topics=allowed),
+    results=lambda response: response["topics"],
+    response=lambda results: {"topics": results},
+)

@@ -1,32 +1,45 @@
 """Rules for producer ids and transactions."""
 
-from typing import Any, Final
+from dataclasses import replace
+from typing import Final
 
 from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Operation, ResourceType
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.handlers.authorization import denials
 from aquifer_broker.handlers.authorization.access import Access
 from aquifer_broker.handlers.authorization.rules.parts import (
     ElementRule,
-    NextHandler,
-    failed_partitions,
-    on_cluster,
     on_topic,
     on_transaction,
-    requires,
+    split,
 )
-from aquifer_broker.protocol.dispatch import Answer, Call
-from aquifer_broker.protocol.entities import Sparse
-
-_ADDED: Final = ElementRule(
-    on_topic(Operation.WRITE),
-    failed_partitions(response_field="results_by_partition", error_field="partition_error_code"),
-    "v3_and_below_topics",
-    "results_by_topic_v3_and_below",
+from aquifer_broker.protocol.dispatch import Call, Handler
+from aquifer_broker.protocol.messages.requests import (
+    AddPartitionsToTxnRequest,
+    DescribeProducersRequest,
+    DescribeProducersTopicRequest,
+    DescribeTransactionsRequest,
+    InitProducerIdRequest,
+    ListTransactionsRequest,
+    WritableTxnMarker,
+    WriteTxnMarkersRequest,
+)
+from aquifer_broker.protocol.messages.responses import (
+    AddPartitionsToTxnResponse,
+    DescribeProducersResponse,
+    DescribeProducersTopicResponse,
+    DescribeTransactionsResponse,
+    DescribeTransactionsTransactionState,
+    ListTransactionsResponse,
+    WritableTxnMarkerResult,
+    WriteTxnMarkersResponse,
 )
 
+_FOR_BROKERS_SINCE: Final = 4
 
-def check_producer(access: Access, body: Any) -> ErrorCode:
+
+def check_producer(access: Access, body: InitProducerIdRequest) -> ErrorCode:
     """Write on the transactional id; without one, Write on any topic or IdempotentWrite on the cluster."""
     if body.transactional_id is not None:
         return access.check(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, body.transactional_id)
@@ -35,21 +48,32 @@ def check_producer(access: Access, body: Any) -> ErrorCode:
     return access.check(Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER)
 
 
-async def add_partitions(call: Call, access: Access, handler: NextHandler) -> Any:
+async def add_partitions(
+    call: Call[AddPartitionsToTxnRequest],
+    access: Access,
+    handler: Handler[AddPartitionsToTxnRequest, AddPartitionsToTxnResponse],
+) -> AddPartitionsToTxnResponse:
     """Write on the transactional id and on all topics. From v4 the API is for brokers."""
     body = call.body
-    if call.version >= 4:
-        return await requires(on_cluster(Operation.CLUSTER_ACTION))(call, access, handler)
-    if code := on_transaction(Operation.WRITE)(access, body.v3_and_below_transactional_id):
-        return _ADDED.fail_all(body, code)
-    allowed, failed = await _ADDED.split(call, access, body.v3_and_below_topics)
+    if call.version >= _FOR_BROKERS_SINCE:
+        if code := access.check(Operation.CLUSTER_ACTION, ResourceType.CLUSTER):
+            return {"error_code": code, "results_by_transaction": ()}
+        return await handler(call)
+    topics, key = body.v3_and_below_topics, body.v3_and_below_transactional_id
+    if code := access.check(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, key):
+        failed = [denials.added_partitions(topic, code) for topic in topics]
+        return {"results_by_topic_v3_and_below": failed}
+    allowed, failed = await split(
+        call, access, topics, on_topic(Operation.WRITE), denials.added_partitions
+    )
     if not failed:
         return await handler(call)
-    skipped = [_ADDED.failure(topic, ErrorCode.operation_not_attempted) for topic in allowed]
-    return {_ADDED.response_field: skipped + failed}
+    code = ErrorCode.operation_not_attempted
+    skipped = [denials.added_partitions(topic, code) for topic in allowed]
+    return {"results_by_topic_v3_and_below": skipped + failed}
 
 
-def check_marker(access: Access, marker: Any) -> ErrorCode:
+def _check_marker(access: Access, marker: WritableTxnMarker) -> ErrorCode:
     """A client can never commit. It needs Alter or ClusterAction to abort a hanging transaction (KIP-664)."""
     if marker.transaction_result:
         return access.record(
@@ -61,23 +85,13 @@ def check_marker(access: Access, marker: Any) -> ErrorCode:
     )
 
 
-def failed_marker(marker: Any, code: ErrorCode) -> Answer:
-    """A marker with the error on each partition."""
-    failure = failed_partitions("partition_indexes")
-    return {
-        "producer_id": marker.producer_id,
-        "topics": [failure(topic, code) for topic in marker.topics],
-    }
-
-
-async def describe_transactions(call: Call, access: Access, handler: NextHandler) -> Any:
+async def describe_transactions(
+    call: Call[DescribeTransactionsRequest],
+    access: Access,
+    handler: Handler[DescribeTransactionsRequest, DescribeTransactionsResponse],
+) -> DescribeTransactionsResponse:
     """Describe on each transactional id. Topics without Describe are omitted."""
-    response = await ElementRule(
-        on_transaction(Operation.DESCRIBE),
-        lambda key, code: Sparse(transactional_id=key, error_code=code, topics=()),
-        "transactional_ids",
-        "transaction_states",
-    )(call, access, handler)
+    response = await _DESCRIBE_TRANSACTIONS(call, access, handler)
     for state in response["transaction_states"]:
         state["topics"] = [
             topic for topic in state["topics"] if access.can_describe(topic["topic"])
@@ -85,7 +99,11 @@ async def describe_transactions(call: Call, access: Access, handler: NextHandler
     return response
 
 
-async def list_transactions(call: Call, access: Access, handler: NextHandler) -> Any:
+async def list_transactions(
+    call: Call[ListTransactionsRequest],
+    access: Access,
+    handler: Handler[ListTransactionsRequest, ListTransactionsResponse],
+) -> ListTransactionsResponse:
     """Lists the transactional ids with Describe."""
     response = await handler(call)
     response["transaction_states"] = [
@@ -96,3 +114,43 @@ async def list_transactions(call: Call, access: Access, handler: NextHandler) ->
         )
     ]
     return response
+
+
+WRITE_MARKERS: Final = ElementRule[
+    WriteTxnMarkersRequest, WriteTxnMarkersResponse, WritableTxnMarker, WritableTxnMarkerResult
+](
+    check=_check_marker,
+    failure=denials.written_marker,
+    elements=lambda body: body.markers,
+    with_elements=lambda body, allowed: replace(body, markers=allowed),
+    results=lambda response: response["markers"],
+    response=lambda results: {"markers": results},
+)
+
+DESCRIBE_PRODUCERS: Final = ElementRule[
+    DescribeProducersRequest,
+    DescribeProducersResponse,
+    DescribeProducersTopicRequest,
+    DescribeProducersTopicResponse,
+](
+    check=on_topic(Operation.READ),
+    failure=denials.described_producers,
+    elements=lambda body: body.topics,
+    with_elements=lambda body, allowed: replace(body, topics=allowed),
+    results=lambda response: response["topics"],
+    response=lambda results: {"topics": results},
+)
+
+_DESCRIBE_TRANSACTIONS: Final = ElementRule[
+    DescribeTransactionsRequest,
+    DescribeTransactionsResponse,
+    str,
+    DescribeTransactionsTransactionState,
+](
+    check=on_transaction(Operation.DESCRIBE),
+    failure=denials.described_transaction,
+    elements=lambda body: body.transactional_ids,
+    with_elements=lambda body, allowed: replace(body, transactional_ids=allowed),
+    results=lambda response: response["transaction_states"],
+    response=lambda results: {"transaction_states": results},
+)
