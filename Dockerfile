@@ -22,10 +22,12 @@ USER 10001:10001
 WORKDIR /var/lib/aquifer
 
 FROM build AS storage-build
+COPY clients/python/pyproject.toml clients/python/
 COPY services/storage/pyproject.toml services/storage/
 RUN sh deploy/docker/install.sh third-party
 COPY protos protos
 COPY libs libs
+COPY clients/python clients/python
 COPY services/storage services/storage
 RUN sh deploy/docker/install.sh members
 
@@ -39,10 +41,12 @@ HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["aquifer-ready"
 ENTRYPOINT ["dumb-init", "--single-child", "aquifer-storage"]
 
 FROM build AS metadata-build
+COPY clients/python/pyproject.toml clients/python/
 COPY services/metadata/pyproject.toml services/metadata/
 RUN sh deploy/docker/install.sh third-party
 COPY protos protos
 COPY libs libs
+COPY clients/python clients/python
 COPY services/metadata services/metadata
 RUN sh deploy/docker/install.sh members
 

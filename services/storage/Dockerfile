@@ -9,10 +9,12 @@ COPY protos/pyproject.toml protos/
 COPY libs/core/pyproject.toml libs/core/
 COPY libs/rpc/pyproject.toml libs/rpc/
 FROM build AS storage-build
+COPY clients/python/pyproject.toml clients/python/
 COPY services/storage/pyproject.toml services/storage/
 RUN sh deploy/docker/install.sh third-party
 COPY protos protos
 COPY libs libs
+COPY clients/python clients/python
 COPY services/storage services/storage
 RUN sh deploy/docker/install.sh members
 FROM python:3.14.8-slim-trixie AS runtime

@@ -8,10 +8,8 @@ from fixtures.deployment.members import ROOT, distribution_of, imported_modules,
 
 # Needed without being imported by name.
 _NOT_IMPORTED = {
-    # The broker's and the manager's configurations name its classes.
-    "aquifer-broker": {"aquifer-client"},
     # `aquifer_rpc.process.service` takes uvloop where it finds it.
-    "aquifer-manager": {"aquifer-client", "uvloop"},
+    "aquifer-manager": {"uvloop"},
     "aquifer-storage": {"uvloop"},
     "aquifer-coordinator": {"uvloop"},
     # SQLAlchemy finds psycopg by the address of the database.
@@ -20,7 +18,6 @@ _NOT_IMPORTED = {
     "aquifer-standalone": {
         "aquifer-admin",
         "aquifer-broker",
-        "aquifer-client",
         "aquifer-coordinator",
         "aquifer-manager",
         "aquifer-metadata",

@@ -29,8 +29,8 @@ from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.topology import Endpoint, NewTopic
 from aquifer_core.errors import UnavailableError
 from aquifer_rpc.channel import connect
-from aquifer_rpc.client.calls import FOREVER, call_stream
-from aquifer_rpc.cluster_parts import decoded_update, watch_request, whole_changes
+from aquifer_rpc.client.calls import FOREVER
+from aquifer_rpc.cluster_parts import decoded_update
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
@@ -69,10 +69,8 @@ class SimulatedBroker(GrpcClusterMetadata):
         )
 
     async def watch(self, from_version, *, on_part=None):
-        parts = call_stream(
-            self._stub.WatchClusterMetadata, watch_request(from_version), deadline_s=FOREVER
-        )
-        async with aclosing(whole_changes(parts, on_part)) as changes:
+        changes = self._metadata.cluster_changes(from_version, deadline_s=FOREVER, on_part=on_part)
+        async with aclosing(changes):
             async for message in changes:
                 self.received_bytes += message.ByteSize()
                 if not self.decodes and (kind := message.WhichOneof("change")):

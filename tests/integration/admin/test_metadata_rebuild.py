@@ -249,12 +249,12 @@ async def test_a_rebuild_reads_each_manifest_once_and_writes_in_bulk(
     monkeypatch.setattr(segment_writer, "_SEGMENTS_PER_REQUEST", 70)
     monkeypatch.setattr(rebuilding, "_SEGMENTS_PER_PAGE", 50)
     monkeypatch.setattr(spooled_lists, "_MEMORY_BYTES", 100)
-    calls, ask, read, get = Counter(), Peer.ask, Peer.read, S3BulkReader.get
+    calls, ask, read, get = Counter(), Peer.send_unary, Peer.send_stream, S3BulkReader.get
 
     def counted(original):
-        def call(peer, method, request, **options):
+        def call(peer, method, request, options):
             calls[type(request).__name__.removesuffix("Request")] += 1
-            return original(peer, method, request, **options)
+            return original(peer, method, request, options)
 
         return call
 
@@ -262,8 +262,8 @@ async def test_a_rebuild_reads_each_manifest_once_and_writes_in_bulk(
         calls["manifests"] += key.endswith(".manifest")
         return get(store, key, *arguments)
 
-    monkeypatch.setattr(Peer, "ask", counted(ask))
-    monkeypatch.setattr(Peer, "read", counted(read))
+    monkeypatch.setattr(Peer, "send_unary", counted(ask))
+    monkeypatch.setattr(Peer, "send_stream", counted(read))
     monkeypatch.setattr(S3BulkReader, "get", counted_get)
     async with running_metadata(metadata_settings(suite.dsn)) as server:
         addresses = {"metadata": (f"127.0.0.1:{server.port}",), "storage": (suite.storage_address,)}

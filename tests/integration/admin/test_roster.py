@@ -20,6 +20,7 @@ from aquifer_admin.health.reader import read_health
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_admin.web.attention import findings as console_findings
 from aquifer_admin.web.queries import Queries
+from aquifer_client.process import presence
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.health.roster import RUNNING, SILENT, STOPPED, Replica
 from aquifer_core.upgrade.level import LATEST_LEVEL
@@ -27,7 +28,6 @@ from aquifer_metadata.adapters.postgres.cluster.roster import SqlRosterStore
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.app import running_server
 from aquifer_metadata.domain.roster import attendance
-from aquifer_rpc import presence
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.peers import Peers

@@ -13,6 +13,7 @@ from aquifer.metadata.v1.journal_service_pb2 import ClaimShardsRequest
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
 from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
+from aquifer_client.process.presence import serving
 from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 from aquifer_core.upgrade import previous_release
 from aquifer_core.upgrade.level import LATEST_LEVEL
@@ -23,7 +24,6 @@ from aquifer_metadata.adapters.postgres.schema import head_revision, migrate
 from aquifer_metadata.app import running_server
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.peers import Peers
-from aquifer_rpc.presence import serving
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from fixtures.metadata.cluster_calls import fence, register

@@ -26,7 +26,7 @@ async def test_a_rehearsal_serves_the_records_around_gaps_and_none_that_may_be_a
     partition = builders.topic_id_partition("t")
     async with Cluster(tmp_path, metadata_dsn) as cluster, cluster.session() as session:
         storage = session.storage
-        lost = LostCluster(cluster.store, storage.address, storage.connection)
+        lost = LostCluster(cluster.store, storage.address, storage.channel)
         doubtful = client_batch(producer=7, transactional=True)
         stored = await lost.upload(partition, client_batch(), doubtful, client_batch())
         entries = [*map(placed, stored, (0, 1, 5), strict=True), marker(6, 7, commit=True)]

@@ -86,7 +86,7 @@ async def test_a_rebuild_reads_plain_and_encrypted_objects_and_stops_without_a_k
     with_ring = RecoverableCluster(tmp_path, metadata_dsn, encryption={"key_ring_file": ring.path})
 
     def bucket(cluster, session):
-        return LostCluster(cluster.store, session.storage.address, session.storage.connection)
+        return LostCluster(cluster.store, session.storage.address, session.storage.channel)
 
     async with RecoverableCluster(tmp_path, metadata_dsn) as plain, plain.session() as session:
         before = bucket(plain, session)

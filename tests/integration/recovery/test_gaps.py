@@ -55,7 +55,7 @@ async def test_consumers_and_tiering_pass_a_gap_in_the_journal(
         cluster.session() as session,
     ):
         storage = session.storage
-        lost = LostCluster(cluster.store, storage.address, storage.connection)
+        lost = LostCluster(cluster.store, storage.address, storage.channel)
         stored = await lost.upload(partition, *(client_batch() for _ in offsets))
         await lost.mirrored(partition, *map(placed, stored, offsets, strict=True))
         lost.write_manifest(partition, offsets={"t": (0, 6)})
@@ -83,7 +83,7 @@ async def test_the_start_of_a_missing_segment_waits_although_its_end_has_returne
         ClusterWithCoordinator(tmp_path, metadata_dsn) as cluster,
         cluster.session() as session,
     ):
-        lost = LostCluster(cluster.store, session.storage.address, session.storage.connection)
+        lost = LostCluster(cluster.store, session.storage.address, session.storage.channel)
         stored = [(await lost.upload(partition, client_batch()))[0] for _ in range(4)]
         entries = list(map(placed, stored, range(4), strict=True))
         await lost.tiered_as(partition, entries[1:3])

@@ -14,6 +14,7 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2 import (
 from aquifer_admin.recovery import expiration
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal import writer
+from aquifer_client import ConfigResource, cluster_manifests
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.errors import PreconditionError, UnavailableError
 from aquifer_core.journal.entries import Bounds, Kind, Marker, Notice, encode_floor
@@ -23,7 +24,6 @@ from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.runtime.clock import SystemClock
-from aquifer_rpc import cluster_manifests
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import register
 from fixtures.metadata.postgres import new_database
@@ -74,7 +74,7 @@ async def cluster(tmp_path, metadata_dsn):
 async def lost(cluster):
     async with cluster.session() as session:
         storage = session.storage
-        made = LostCluster(cluster.store, storage.address, storage.connection)
+        made = LostCluster(cluster.store, storage.address, storage.channel)
         made.write_manifest(T)
         yield made
 
@@ -281,7 +281,7 @@ async def test_old_epochs_are_free_only_after_confirmation(cluster, lost):
     assert not (await cluster.journal.epoch_use()).is_free(5)
 
     async with cluster.session() as session:
-        await session.metadata.alter_topic_configs("t", [expiration._RESUME])
+        await session.metadata.alter_configs(ConfigResource.TOPIC, "t", [expiration._RESUME])
 
     use = await cluster.journal.epoch_use()
     free = {each.term: use.is_free(each.wal_epoch) for each in await lost.mirror.objects()}

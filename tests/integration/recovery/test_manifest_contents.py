@@ -78,7 +78,7 @@ async def test_managers_take_turns_and_one_that_stops_saves_the_latest_offsets(
     async with RecoverableCluster(tmp_path, metadata_dsn) as cluster, cluster.session() as session:
         await register(cluster.stub, 1)
         await create(cluster.stub, "t")
-        channels = (cluster.channel, session.storage.connection)
+        channels = (cluster.channel, session.storage.channel)
         first, second = (ManifestWriter(*channels, clock=clock, interval_s=30) for _ in range(2))
 
         def stored():

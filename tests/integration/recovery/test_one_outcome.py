@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
+from aquifer_client import cluster_manifests
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.errors import UnavailableError
-from aquifer_rpc import cluster_manifests
 from fixtures.broker.node import bootstrap
 from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.metadata.cluster_calls import create

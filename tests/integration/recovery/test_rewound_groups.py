@@ -32,7 +32,7 @@ async def cluster(tmp_path, metadata_dsn):
 async def mirror(cluster, request):
     """The mirror objects of three records, which a consumer group and a share group have read."""
     async with cluster.session() as session:
-        lost = LostCluster(cluster.store, session.storage.address, session.storage.connection)
+        lost = LostCluster(cluster.store, session.storage.address, session.storage.channel)
         lost.write_manifest(T, group_offset=3)
         [path] = cluster.manifests()
         manifest = json.loads(gzip.decompress(path.read_bytes()))

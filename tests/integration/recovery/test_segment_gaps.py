@@ -27,7 +27,7 @@ async def cluster(tmp_path, metadata_dsn):
 async def lost(cluster):
     async with cluster.session() as session:
         storage = session.storage
-        made = LostCluster(cluster.store, storage.address, storage.connection)
+        made = LostCluster(cluster.store, storage.address, storage.channel)
         made.write_manifest(T)
         yield made
 

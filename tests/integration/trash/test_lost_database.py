@@ -41,7 +41,9 @@ async def restore(cluster, *topics):
     async with cluster.session() as session:
         for kept in listed:
             if kept["topic"] in topics:
-                await session.metadata.create_topic(NewTopic(name=kept["topic"]), kept["topic_id"])
+                await session.metadata.create_topics(
+                    [NewTopic(name=kept["topic"])], unchecked_id=kept["topic_id"]
+                )
 
 
 async def trash(cluster, *topics):

@@ -43,7 +43,7 @@ class Site(Cluster):
 
     async def restore(self, topic_id, topic="t", *, wait=True):
         async with self.session() as session:
-            await session.metadata.create_topic(NewTopic(name=topic), topic_id)
+            await session.metadata.create_topics([NewTopic(name=topic)], unchecked_id=topic_id)
         if wait:
             await self.until_led(topic_id, topic)
 

@@ -1,10 +1,13 @@
 """An outage is not reported as if nothing had happened, once a command has asked for a change."""
 
+from functools import partial
+
 import pytest
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_admin.services.sent_changes import SentChanges
+from aquifer_client.services.metadata import ConfigResource
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from fixtures.closed_port import CLOSED_ADDRESS
 
@@ -22,7 +25,7 @@ async def is_caveat_in_error_of(call):
 async def test_errors_of_every_service_have_the_caveat_after_a_change(monkeypatch):
     monkeypatch.setattr("aquifer_rpc.channel._CONNECTED_S", 0.01)
     async with Session(UNREACHABLE) as session:
-        alter = session.metadata.alter_topic_configs
+        alter = partial(session.metadata.alter_configs, ConfigResource.TOPIC)
         assert not await is_caveat_in_error_of(alter("orders", [], validate_only=True))
         # This call has one attempt, which finds no connection.
         assert not await is_caveat_in_error_of(session.metadata.delete_topics(["orders"]))

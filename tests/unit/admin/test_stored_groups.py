@@ -8,6 +8,7 @@ from aquifer_admin.services.connection import KafkaOptions
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.views.groups import find_group_clusters
 from aquifer_admin.web.group_rows import read_rows
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
 
@@ -15,7 +16,7 @@ PARTITIONS = tuple(PartitionInfo(partition=n, replicas=(1,), isr=(), leader=-1) 
 TOPIC = TopicInfo(topic_id=KafkaUuid.random(), name="t", partitions=PARTITIONS)
 
 
-class OneOffsetAPage:
+class OneOffsetAPage(MetadataServiceClient):
     """The metadata service, with the classic group `billing` and the share group `jobs`."""
 
     async def kafka_reports(self):
@@ -41,7 +42,7 @@ class OneOffsetAPage:
 
 async def test_offsets_are_shown_and_the_rest_is_unknown_with_its_reason():
     session = SimpleNamespace(
-        metadata=OneOffsetAPage(), options=SimpleNamespace(kafka=KafkaOptions())
+        metadata=OneOffsetAPage(None), options=SimpleNamespace(kafka=KafkaOptions())
     )
     clusters = await find_group_clusters(session, Snapshot(version=0, topics=(TOPIC,)))
     assert clusters.apache_kafka is None

@@ -9,10 +9,10 @@ from aquifer_broker.app import new_address
 from aquifer_broker.app.new_address import wait_for_dns_caches
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_client.process.presence import known_replicas
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.health.roster import Replica
 from aquifer_rpc.channel import connect
-from aquifer_rpc.presence import known_replicas
 from fixtures.broker.cluster_steps import new_process
 from fixtures.virtual_loop import run_virtually
 from structlog.testing import capture_logs

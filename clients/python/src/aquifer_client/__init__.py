@@ -6,33 +6,27 @@
 identifiers and segment types come from `aquifer_core`.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING
 
-from aquifer_client.cluster import ClusterMetadataClient
-from aquifer_client.cluster_values import (
-    Broker,
-    ClusterSnapshot,
-    ConfigResource,
-    Endpoint,
-    NewTopic,
-    Partition,
-    Topic,
-    TopicResult,
-)
-from aquifer_client.config import RemoteRoleConfig
-from aquifer_client.manager import RemoteLogManagerClient
-from aquifer_client.manager_values import (
-    FoundOffset,
-    PartitionState,
-    RemoteFetchPlan,
-    TaskAction,
-    TaskState,
-    TaskType,
-)
-from aquifer_client.metadata import GrpcRemoteLogMetadataManager
-from aquifer_client.storage import GrpcRemoteStorageManager
-
 if TYPE_CHECKING:
+    from aquifer_core.cluster_metadata.topology import Endpoint, NewTopic
+
+    from aquifer_client.cluster import ClusterMetadataClient
+    from aquifer_client.cluster_values import Broker, ClusterSnapshot, Partition, Topic, TopicResult
+    from aquifer_client.config import RemoteRoleConfig
+    from aquifer_client.manager import RemoteLogManagerClient
+    from aquifer_client.manager_values import (
+        PartitionState,
+        RemoteFetchPlan,
+        TaskAction,
+        TaskState,
+        TaskType,
+    )
+    from aquifer_client.metadata import GrpcRemoteLogMetadataManager
+    from aquifer_client.services.manager import FoundOffset
+    from aquifer_client.services.metadata import ConfigResource
+    from aquifer_client.storage import GrpcRemoteStorageManager
     from aquifer_client.topic_metadata.manager import TopicBasedRemoteLogMetadataManager
 
 __all__ = [
@@ -59,10 +53,40 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> object:
-    if name != "TopicBasedRemoteLogMetadataManager":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    # Imported on use: kio and aiokafka would slow down the start of every process.
-    from aquifer_client.topic_metadata import manager  # noqa: PLC0415
+_NAMES_BY_MODULE = {
+    "aquifer_client.cluster": ("ClusterMetadataClient",),
+    "aquifer_client.cluster_values": (
+        "Broker",
+        "ClusterSnapshot",
+        "Partition",
+        "Topic",
+        "TopicResult",
+    ),
+    "aquifer_client.config": ("RemoteRoleConfig",),
+    "aquifer_client.manager": ("RemoteLogManagerClient",),
+    "aquifer_client.manager_values": (
+        "PartitionState",
+        "RemoteFetchPlan",
+        "TaskAction",
+        "TaskState",
+        "TaskType",
+    ),
+    "aquifer_client.metadata": ("GrpcRemoteLogMetadataManager",),
+    "aquifer_client.services.manager": ("FoundOffset",),
+    "aquifer_client.services.metadata": ("ConfigResource",),
+    "aquifer_client.storage": ("GrpcRemoteStorageManager",),
+    "aquifer_client.topic_metadata.manager": ("TopicBasedRemoteLogMetadataManager",),
+    "aquifer_core.cluster_metadata.topology": ("Endpoint", "NewTopic"),
+}
 
-    return manager.TopicBasedRemoteLogMetadataManager
+
+def __getattr__(name: str) -> object:
+    """Imports a name at its first use, so that a process loads only the clients that it calls."""
+    for module, names in _NAMES_BY_MODULE.items():
+        if name in names:
+            return getattr(import_module(module), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

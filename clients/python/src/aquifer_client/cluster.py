@@ -4,33 +4,23 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import aclosing
+from itertools import starmap
 from typing import TYPE_CHECKING, Self
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
-from aquifer_core.config.declared import operator_configs
-from aquifer_core.errors import (
-    AquiferError,
-    ErrorReason,
-    InternalError,
-    RemoteResourceNotFoundError,
+from aquifer_core.cluster_metadata.topology import (
+    ConfigChange,
+    ConfigOperation,
+    NewPartitions,
+    NewTopic,
 )
+from aquifer_core.config.declared import operator_configs
+from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel, connect
-from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.cluster_parts import watch_request, whole_changes
-from aquifer_rpc.group_pages import read_group_ids, read_offsets
+from aquifer_rpc.convert.cluster import update_from_pb
 
-from aquifer_client.cluster_values import (
-    ClusterSnapshot,
-    ConfigResource,
-    NewTopic,
-    TopicResult,
-    new_topic_to_pb,
-    snapshot_from_pb,
-    topic_result_from_pb,
-)
+from aquifer_client.cluster_values import ClusterSnapshot, TopicResult, result_view, snapshot_view
+from aquifer_client.services.metadata import ConfigResource, MetadataServiceClient
 
 if TYPE_CHECKING:
     from aquifer_rpc.settings import GrpcClientSettings
@@ -45,8 +35,7 @@ class ClusterMetadataClient:
 
     def __init__(self, channel: Channel) -> None:
         """Takes ownership of the channel."""
-        self._channel = channel
-        self._stub = ClusterMetadataServiceStub(channel)
+        self._service = MetadataServiceClient(channel)
 
     @classmethod
     def connect(
@@ -63,27 +52,18 @@ class ClusterMetadataClient:
 
     async def close(self) -> None:
         """Closes the channel; idempotent."""
-        await self._channel.close()
+        await self._service.channel.close()
 
     async def snapshot(self) -> ClusterSnapshot:
         """The current state of the cluster."""
-        answers = call_stream(self._stub.WatchClusterMetadata, watch_request())
-        async with aclosing(whole_changes(answers)) as changes:
-            async for answer in changes:
-                if answer.WhichOneof("change") == "snapshot":
-                    return snapshot_from_pb(answer.version, answer.snapshot)
-        raise InternalError("the watch of the cluster ended without a snapshot")
+        return snapshot_view(update_from_pb(await self._service.snapshot_message()))
 
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[TopicResult]:
         """Creates topics and returns results in order. Not retried, because it is not idempotent."""
-        request = pb.CreateTopicsRequest(
-            topics=map(new_topic_to_pb, topics), validate_only=validate_only
-        )
-        await self._channel.until_connected()
-        answer = await call_unary(self._stub.CreateTopics, request, retry=False)
-        return list(map(topic_result_from_pb, answer.results))
+        results = await self._service.create_topics(topics, validate_only=validate_only)
+        return list(map(result_view, results))
 
     async def delete_topics(
         self, names: Collection[str] = (), topic_ids: Collection[KafkaUuid] = ()
@@ -91,25 +71,17 @@ class ClusterMetadataClient:
         """Deletes topics and returns results for names, then ids. The manager deletes remote data
         later. Not retried.
         """
-        request = pb.DeleteTopicsRequest(names=names, topic_ids=map(str, topic_ids))
-        await self._channel.until_connected()
-        answer = await call_unary(self._stub.DeleteTopics, request, retry=False)
-        return list(map(topic_result_from_pb, answer.results))
+        return list(map(result_view, await self._service.delete_topics(names, topic_ids)))
 
     async def create_partitions(
         self, total_counts: Mapping[str, int], *, validate_only: bool = False
     ) -> list[TopicResult]:
         """Adds partitions to topics (name -> new total). Not retried."""
-        request = pb.CreatePartitionsRequest(
-            topics=[
-                pb.NewPartitions(name=name, total_count=count)
-                for name, count in total_counts.items()
-            ],
-            validate_only=validate_only,
+        topics = (
+            NewPartitions(name=name, total_count=total) for name, total in total_counts.items()
         )
-        await self._channel.until_connected()
-        answer = await call_unary(self._stub.CreatePartitions, request, retry=False)
-        return list(map(topic_result_from_pb, answer.results))
+        results = await self._service.create_partitions(topics, validate_only=validate_only)
+        return list(map(result_view, results))
 
     async def alter_configs(
         self,
@@ -134,24 +106,11 @@ class ClusterMetadataClient:
             RemoteResourceNotFoundError: no such topic.
             InvalidConfigurationError: a setting or value is invalid.
         """
-        request = pb.AlterConfigsRequest(
-            resource_type=pb.ConfigResourceType.ValueType(resource),
-            resource_name=name,
-            changes=[
-                pb.ConfigChange(
-                    key=key,
-                    value=value,
-                    operation=(
-                        pb.CONFIG_OPERATION_DELETE if value is None else pb.CONFIG_OPERATION_SET
-                    ),
-                )
-                for key, value in changes.items()
-            ],
-            validate_only=validate_only,
+        configs = await self._service.alter_configs(
+            resource, name, starmap(_config_change, changes.items()), validate_only=validate_only
         )
-        answer = await call_unary(self._stub.AlterConfigs, request)
-        if not answer.omitted_configs:
-            return dict(answer.configs)
+        if not configs.omitted:
+            return configs.values
         try:
             stored = await self._configs_in_snapshot(resource, name)
         except AquiferError as error:
@@ -159,7 +118,7 @@ class ClusterMetadataClient:
                 raise
             text = f"the configs were changed, but could not be read back: {error.message}"
             raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
-        after = {**stored, **changes, **answer.configs}
+        after = {**stored, **changes, **configs.values}
         return {key: value for key, value in after.items() if value is not None}
 
     async def describe_configs(self, resource: ConfigResource, name: str) -> dict[str, str]:
@@ -168,15 +127,10 @@ class ClusterMetadataClient:
         Raises:
             RemoteResourceNotFoundError: no such topic.
         """
-        request = pb.DescribeConfigsRequest(
-            resource_type=pb.ConfigResourceType.ValueType(resource),
-            resource_name=name,
-            accepts_omissions=True,
-        )
-        answer = await call_unary(self._stub.DescribeConfigs, request)
-        if answer.omitted_configs:
+        configs = await self._service.describe_configs(resource, name)
+        if configs.omitted:
             return dict(await self._configs_in_snapshot(resource, name))
-        return dict(answer.configs)
+        return configs.values
 
     async def _configs_in_snapshot(self, resource: ConfigResource, name: str) -> Mapping[str, str]:
         """Reads configs from a snapshot.
@@ -197,9 +151,14 @@ class ClusterMetadataClient:
 
     async def list_groups(self) -> list[str]:
         """Consumer groups that have offsets, sorted."""
-        return await read_group_ids(self._stub)
+        return await self._service.groups_with_offsets()
 
     async def fetch_offsets(self, group_id: str) -> dict[tuple[str, int], int]:
         """(topic, partition) -> next offset to read, of everything the group has committed."""
-        offsets = await read_offsets(self._stub, group_id)
+        offsets = await self._service.committed_offsets(group_id)
         return {(offset.topic, offset.partition): offset.offset for offset in offsets}
+
+
+def _config_change(key: str, value: str | None) -> ConfigChange:
+    operation = ConfigOperation.DELETE if value is None else ConfigOperation.SET
+    return ConfigChange(key=key, value=value, operation=operation)

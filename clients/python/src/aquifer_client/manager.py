@@ -8,24 +8,24 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Self
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
-from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.segment import IsolationLevel
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel, connect
-from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
+from aquifer_rpc.client.calls import FOREVER
 
 from aquifer_client.manager_values import (
-    FoundOffset,
     PartitionState,
     RemoteFetchPlan,
     TaskAction,
     TaskType,
     action_from_pb,
     partition_state_from_pb,
-    plan_from_pb,
+    plan_view,
 )
+from aquifer_client.services.manager import FoundOffset, ManagerServiceClient, RemoteRead
 
 if TYPE_CHECKING:
     from aquifer_rpc.settings import GrpcClientSettings
@@ -42,8 +42,7 @@ class RemoteLogManagerClient:
 
     def __init__(self, channel: Channel) -> None:
         """Takes ownership of the channel."""
-        self._channel = channel
-        self._stub = RemoteLogManagerServiceStub(channel)
+        self._service = ManagerServiceClient(channel)
 
     @classmethod
     def connect(
@@ -60,7 +59,7 @@ class RemoteLogManagerClient:
 
     async def close(self) -> None:
         """Closes the channel; idempotent."""
-        await self._channel.close()
+        await self._service.channel.close()
 
     async def describe_partition(self, topic_id_partition: TopicIdPartition) -> PartitionState:
         """State of one partition.
@@ -68,26 +67,20 @@ class RemoteLogManagerClient:
         Raises:
             RemoteResourceNotFoundError: not registered with this manager.
         """
-        request = pb.DescribePartitionRequest(
+        answer = await self._service.describe_partition(
             topic_id_partition=convert.tip_to_pb(topic_id_partition)
         )
-        answer = await call_unary(self._stub.DescribePartition, request)
         return partition_state_from_pb(answer.partition)
 
     async def list_partitions(self, topic: str = "") -> AsyncIterator[PartitionState]:
         """All partitions registered with the manager, optionally only those of `topic`."""
-        pages = call_stream(self._stub.ListPartitions, pb.ListPartitionsRequest(topic=topic))
-        async with aclosing(pages):
-            async for page in pages:
-                for partition in page.partitions:
-                    yield partition_state_from_pb(partition)
+        async with aclosing(self._service.partition_states(topic)) as states:
+            async for state in states:
+                yield partition_state_from_pb(state)
 
     async def watch_partitions(self, topic: str = "") -> AsyncIterator[PartitionState]:
         """Yields all partitions, then each change, indefinitely. Raises if the watch fails."""
-        pages = call_stream(
-            self._stub.WatchPartitions, pb.WatchPartitionsRequest(topic=topic), deadline_s=FOREVER
-        )
-        async with aclosing(pages):
+        async with self._service.watch_partitions.within(FOREVER).open(topic=topic) as pages:
             async for page in pages:
                 for partition in page.partitions:
                     yield partition_state_from_pb(partition)
@@ -112,12 +105,11 @@ class RemoteLogManagerClient:
             RemoteResourceNotFoundError: not registered with this manager.
             AquiferError: the run failed.
         """
-        request = pb.RunTaskRequest(
+        answer = await self._service.run_task.within(deadline_s)(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             type=pb.TaskType.ValueType(task),
             dry_run=dry_run,
         )
-        answer = await call_unary(self._stub.RunTask, request, deadline_s=deadline_s, retry=False)
         return tuple(map(action_from_pb, answer.actions))
 
     async def pause_tasks(
@@ -140,22 +132,13 @@ class RemoteLogManagerClient:
             True if the pause is stored in metadata, and so applies to all managers and survives
                 restarts; False if it is only in one manager's memory.
         """
-        request = pb.PauseTasksRequest(
-            partitions=map(convert.tip_to_pb, partitions),
-            topics=topics,
-            paused_by=paused_by,
-            reason=reason,
-        )
-        return (await call_unary(self._stub.PauseTasks, request)).durable
+        return await self._service.pause([*partitions, *topics], paused_by, reason)
 
     async def resume_tasks(
         self, partitions: Collection[TopicIdPartition] = (), topics: Collection[str] = ()
     ) -> bool:
         """Ends a pause. Idempotent. Returns whether the change is durable, like `pause_tasks`."""
-        request = pb.ResumeTasksRequest(
-            partitions=map(convert.tip_to_pb, partitions), topics=topics
-        )
-        return (await call_unary(self._stub.ResumeTasks, request)).durable
+        return await self._service.resume([*partitions, *topics])
 
     async def plan_fetch(
         self,
@@ -173,19 +156,16 @@ class RemoteLogManagerClient:
         Raises:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError: as `fetch`.
         """
-        request = pb.PlanFetchRequest(
-            topic_id_partition=convert.tip_to_pb(topic_id_partition),
-            leader_epoch=leader_epoch,
-            fetch_offset=fetch_offset,
-            max_bytes=max_bytes,
-            min_one_batch=min_one_batch,
-            isolation_level=convert.isolation_to_pb(isolation),
-            lineage=convert.lineage_to_pb(lineage),
+        read = RemoteRead(
+            topic_id_partition,
+            leader_epoch,
+            fetch_offset,
+            max_bytes,
+            min_one_batch,
+            isolation,
+            lineage,
         )
-        answer = await call_unary(
-            self._stub.PlanFetch, request, affinity=str(topic_id_partition).encode()
-        )
-        return plan_from_pb(answer.plan)
+        return plan_view(await self._service.plan_fetch(read))
 
     async def fetch(
         self,
@@ -215,22 +195,21 @@ class RemoteLogManagerClient:
             QuotaExceededError: retry after `retry_after_ms`.
             CorruptDataError: stored bytes are corrupt.
         """
-        request = pb.FetchRequest(
-            topic_id_partition=convert.tip_to_pb(topic_id_partition),
-            leader_epoch=leader_epoch,
-            fetch_offset=fetch_offset,
-            max_bytes=max_bytes,
-            min_one_batch=min_one_batch,
-            isolation_level=convert.isolation_to_pb(isolation),
-            lineage=convert.lineage_to_pb(lineage),
+        read = RemoteRead(
+            topic_id_partition,
+            leader_epoch,
+            fetch_offset,
+            max_bytes,
+            min_one_batch,
+            isolation,
+            lineage,
         )
-        answers = call_stream(self._stub.Fetch, request, affinity=str(topic_id_partition).encode())
-        async with aclosing(answers):
-            first = await anext(answers, None)
-            if first is None or first.WhichOneof("message") != "plan":
+        async with aclosing(self._service.fetch(read)) as pieces:
+            if not isinstance(await anext(pieces, None), FetchPlan):
                 raise InternalError("the first message of a fetch is not its plan")
-            async for answer in answers:
-                yield answer.data
+            async for piece in pieces:
+                if not isinstance(piece, FetchPlan):
+                    yield bytes(piece)
 
     async def find_offset_for_timestamp(
         self,
@@ -246,16 +225,10 @@ class RemoteLogManagerClient:
         Raises:
             QuotaExceededError: the reader queue is full; retry after `retry_after_ms`.
         """
-        request = pb.FindOffsetForTimestampRequest(
-            topic_id_partition=convert.tip_to_pb(topic_id_partition),
-            lineage=convert.lineage_to_pb(lineage),
-            timestamp_ms=timestamp_ms,
+        return await self._service.find_offset(
+            topic_id_partition,
+            lineage,
+            timestamp_ms,
             log_start_offset=log_start_offset,
             local_log_start_offset=local_log_start_offset,
-        )
-        answer = await call_unary(self._stub.FindOffsetForTimestamp, request)
-        if not answer.HasField("offset"):
-            return None
-        return FoundOffset(
-            offset=answer.offset, timestamp_ms=answer.timestamp_ms, leader_epoch=answer.leader_epoch
         )

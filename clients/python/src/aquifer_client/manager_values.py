@@ -5,6 +5,7 @@ from enum import IntEnum
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 
@@ -110,15 +111,6 @@ class RemoteFetchPlan:
     next_segment: RemoteLogSegmentMetadata | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FoundOffset:
-    """The first remote record at or after a timestamp."""
-
-    offset: int
-    timestamp_ms: int
-    leader_epoch: int
-
-
 def partition_state_from_pb(message: pb.PartitionState) -> PartitionState:
     """Converts what a manager knows of a partition."""
     highest = message.highest_remote_offset
@@ -152,24 +144,16 @@ def action_from_pb(message: pb.TaskAction) -> TaskAction:
     )
 
 
-def plan_from_pb(message: pb.FetchPlan) -> RemoteFetchPlan:
-    """Converts the plan of a remote fetch."""
+def plan_view(plan: FetchPlan) -> RemoteFetchPlan:
+    """Returns the public view of a remote fetch's plan."""
     return RemoteFetchPlan(
-        segment=(
-            convert.segment_metadata_from_pb(message.segment, "segment")
-            if message.HasField("segment")
-            else None
-        ),
-        fetch_offset=message.fetch_offset,
-        max_bytes=message.max_bytes,
+        segment=plan.segment,
+        fetch_offset=plan.fetch_offset,
+        max_bytes=plan.max_bytes,
         aborted_transactions=tuple(
-            (aborted.producer_id, aborted.first_offset) for aborted in message.aborted_transactions
+            (aborted.producer_id, aborted.first_offset) for aborted in plan.aborted
         ),
-        next_segment=(
-            convert.segment_metadata_from_pb(message.next_segment, "next_segment")
-            if message.HasField("next_segment")
-            else None
-        ),
+        next_segment=plan.next_segment,
     )
 
 

@@ -1,17 +1,10 @@
 """The RemoteLogMetadataManager over gRPC."""
 
-# Lets `inspect.signature` read annotations whose names only type checkers import.
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING
 
 import structlog
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
-from aquifer.metadata.v1 import segment_replacement_service_pb2 as replacement_pb
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
-from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import SegmentReplacementServiceStub
 from aquifer_core.capabilities.bulk_deletion import DeletionStep
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import PartitionSummary
@@ -33,8 +26,7 @@ from aquifer_core.segment import (
     RemotePartitionDeleteMetadata,
 )
 from aquifer_rpc import convert
-from aquifer_rpc.client.bulk_deletion import deletions_request
-from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
+from aquifer_rpc.client.calls import FOREVER
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.convert.replacement import replacement_to_pb
 
@@ -42,14 +34,7 @@ from aquifer_client.connected import Connection, configured
 from aquifer_client.leadership import leadership_requests, stop_requests
 from aquifer_client.partition_summaries import summaries_from_pb, summaries_request
 from aquifer_client.segment_changes import SegmentChanges
-
-if TYPE_CHECKING:
-    from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
-        RemoteLogMetadataServiceAsyncStub,
-    )
-    from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import (
-        SegmentReplacementServiceAsyncStub,
-    )
+from aquifer_client.services.metadata import MetadataServiceClient, deletions_request
 
 logger = structlog.get_logger(__name__)
 
@@ -59,8 +44,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
 
     def __init__(self) -> None:
         self._connection = Connection()
-        self._made_stub: RemoteLogMetadataServiceAsyncStub | None = None
-        self._made_replacements: SegmentReplacementServiceAsyncStub | None = None
+        self._made_client: MetadataServiceClient | None = None
         self._made_changes: SegmentChanges | None = None
 
     async def configure(self, configs: Mapping[str, str]) -> None:
@@ -70,9 +54,8 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
             InvalidConfigurationError: the properties are invalid, or it is already configured.
         """
         channel = self._connection.open(configs)
-        self._made_stub = RemoteLogMetadataServiceStub(channel)
-        self._made_replacements = SegmentReplacementServiceStub(channel)
-        self._made_changes = SegmentChanges(self._made_stub)
+        self._made_client = MetadataServiceClient(channel)
+        self._made_changes = SegmentChanges(self._made_client)
 
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
@@ -99,12 +82,11 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        request = pb.GetRemoteLogSegmentMetadataRequest(
+        answer = await self._metadata.get_remote_log_segment_metadata(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
             offset=offset,
         )
-        answer = await call_unary(self._stub.GetRemoteLogSegmentMetadata, request)
         if not answer.HasField("metadata"):
             return None
         return convert.segment_metadata_from_pb(answer.metadata)
@@ -112,10 +94,9 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def highest_offset_for_epoch(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int
     ) -> int | None:
-        request = pb.GetHighestOffsetForEpochRequest(
+        answer = await self._metadata.get_highest_offset_for_epoch(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), leader_epoch=leader_epoch
         )
-        answer = await call_unary(self._stub.GetHighestOffsetForEpoch, request)
         return answer.offset if answer.HasField("offset") else None
 
     async def put_remote_partition_delete_metadata(
@@ -125,12 +106,9 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         await self._changes.record(pb.SegmentChange(partition_deletion=request))
 
     async def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
-        pages = call_stream(
-            self._stub.ListPartitionDeletions,
-            pb.ListPartitionDeletionsRequest(),
-            deadline_s=self._connection.config.stream_deadline_s,
-        )
-        async with aclosing(pages):
+        deadline_s = self._connection.config.stream_deadline_s
+        listing = self._metadata.list_partition_deletions.within(deadline_s)
+        async with listing.open() as pages:
             async for page in pages:
                 for deletion in page.partitions:
                     yield convert.partition_delete_from_pb(deletion)
@@ -157,31 +135,28 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def _listed(
         self, request: pb.ListRemoteLogSegmentsRequest
     ) -> AsyncGenerator[RemoteLogSegmentMetadata]:
-        pages = call_stream(
-            self._stub.ListRemoteLogSegments,
-            request,
-            deadline_s=self._connection.config.stream_deadline_s,
-        )
+        deadline_s = self._connection.config.stream_deadline_s
+        listing = self._metadata.list_remote_log_segments.within(deadline_s)
+        pages = listing.send(request)
         async with aclosing(pages):
             async for page in pages:
                 for segment in page.segments:
                     yield convert.segment_metadata_from_pb(segment)
 
     async def remote_log_size(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        request = pb.GetRemoteLogSizeRequest(
+        response = await self._metadata.get_remote_log_size(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), leader_epoch=leader_epoch
         )
-        return (await call_unary(self._stub.GetRemoteLogSize, request)).size_bytes
+        return response.size_bytes
 
     async def next_segment_with_txn_index(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
     ) -> RemoteLogSegmentMetadata | None:
-        request = pb.GetNextSegmentWithTxnIndexRequest(
+        answer = await self._metadata.get_next_segment_with_txn_index(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
             offset=offset,
         )
-        answer = await call_unary(self._stub.GetNextSegmentWithTxnIndex, request)
         if not answer.HasField("metadata"):
             return None
         return convert.segment_metadata_from_pb(answer.metadata)
@@ -189,13 +164,12 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        request = pb.GetSegmentRunRequest(
+        answer = await self._metadata.get_segment_run(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
             offset=offset,
             max_bytes=max_bytes,
         )
-        answer = await call_unary(self._stub.GetSegmentRun, request)
         return SegmentRun(
             segments=tuple(map(convert.segment_metadata_from_pb, answer.segments)),
             may_have_transactions=answer.may_have_transactions,
@@ -208,13 +182,12 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         timestamp_ms: int,
         min_end_offset: int = 0,
     ) -> RemoteLogSegmentMetadata | None:
-        request = pb.FindSegmentForTimestampRequest(
+        answer = await self._metadata.find_segment_for_timestamp(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             lineage=convert.lineage_to_pb(lineage),
             timestamp_ms=timestamp_ms,
             min_end_offset=min_end_offset,
         )
-        answer = await call_unary(self._stub.FindSegmentForTimestamp, request)
         if not answer.HasField("metadata"):
             return None
         return convert.segment_metadata_from_pb(answer.metadata)
@@ -226,13 +199,12 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         policy: RetentionPolicy,
         now_ms: int,
     ) -> RetentionPlan:
-        request = pb.ListRetentionCandidatesRequest(
+        answer = await self._metadata.list_retention_candidates(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             lineage=convert.lineage_to_pb(lineage),
             policy=convert.retention_policy_to_pb(policy),
             now_ms=now_ms,
         )
-        answer = await call_unary(self._stub.ListRetentionCandidates, request)
         return convert.retention_plan_from_pb(answer)
 
     async def partition_summaries(
@@ -244,72 +216,62 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def _summarize(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        answer = await call_unary(self._stub.SummarizePartitions, summaries_request(partitions))
+        answer = await self._metadata.summarize_partitions.send(summaries_request(partitions))
         return summaries_from_pb(answer, len(partitions))
 
     async def replacement_obstacle(
         self, topic_id_partition: TopicIdPartition, *, compacts: bool
     ) -> str:
         """Implements the capability `SegmentReplacement`."""
-        request = replacement_pb.GetReplacementObstacleRequest(
+        response = await self._metadata.get_replacement_obstacle(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), compacts=compacts
         )
-        return (await call_unary(self._replacements.GetReplacementObstacle, request)).obstacle
+        return response.obstacle
 
     async def begin_replacement(self, replacement: Replacement) -> int:
         """Implements the capability `SegmentReplacement`."""
-        request = replacement_pb.BeginReplacementRequest(replacement=replacement_to_pb(replacement))
-        return (await call_unary(self._replacements.BeginReplacement, request)).generation
+        response = await self._metadata.begin_replacement(
+            replacement=replacement_to_pb(replacement)
+        )
+        return response.generation
 
     async def commit_replacement(self, replacement: Replacement, *, keep_inputs_ms: int) -> None:
         """Implements the capability `SegmentReplacement`."""
-        request = replacement_pb.CommitReplacementRequest(
+        await self._metadata.commit_replacement(
             replacement=replacement_to_pb(replacement), keep_inputs_ms=keep_inputs_ms
         )
-        await call_unary(self._replacements.CommitReplacement, request)
 
     async def pause_tasks(
         self, targets: Collection[PauseTarget], *, paused_by: str = "", reason: str = ""
     ) -> None:
         """Implements the capability `TaskPauses`."""
         partitions, topics = convert.pause_targets_to_pb(targets)
-        request = pb.UpdateTaskPausesRequest(
+        await self._metadata.update_task_pauses(
             partitions=partitions, topics=topics, paused_by=paused_by, reason=reason
         )
-        await call_unary(self._stub.UpdateTaskPauses, request)
 
     async def resume_tasks(self, targets: Collection[PauseTarget]) -> None:
         """Implements the capability `TaskPauses`."""
         partitions, topics = convert.pause_targets_to_pb(targets)
-        request = pb.UpdateTaskPausesRequest(partitions=partitions, topics=topics, resume=True)
-        await call_unary(self._stub.UpdateTaskPauses, request)
+        await self._metadata.update_task_pauses(partitions=partitions, topics=topics, resume=True)
 
     async def list_task_pauses(self) -> AsyncIterator[TaskPause]:
         """Implements the capability `TaskPauses`."""
-        pages = call_stream(
-            self._stub.ListTaskPauses,
-            pb.ListTaskPausesRequest(),
-            deadline_s=self._connection.config.deadline_s,
-        )
-        async with aclosing(pages):
-            async for page in pages:
-                for pause in page.pauses:
-                    yield convert.task_pause_from_pb(pause)
+        for pause in await self._metadata.pauses():
+            yield pause
 
     async def earliest_log_offset(self, topic_id_partition: TopicIdPartition) -> int | None:
-        request = pb.GetEarliestLogOffsetRequest(
+        answer = await self._metadata.get_earliest_log_offset(
             topic_id_partition=convert.tip_to_pb(topic_id_partition)
         )
-        answer = await call_unary(self._stub.GetEarliestLogOffset, request)
         return answer.offset if answer.HasField("offset") else None
 
     async def recorded_log_start(
         self, topic_id_partition: TopicIdPartition
     ) -> RecordedLogStart | None:
-        request = pb.GetEarliestLogOffsetRequest(
+        answer = await self._metadata.get_earliest_log_offset(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), with_leader_epoch=True
         )
-        answer = await call_unary(self._stub.GetEarliestLogOffset, request)
         if not answer.HasField("offset"):
             return None
         epoch = answer.leader_epoch if answer.HasField("leader_epoch") else None
@@ -318,37 +280,37 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def replace_log_start(
         self, topic_id_partition: TopicIdPartition, recorded: int, offset: int, leader_epoch: int
     ) -> None:
-        request = pb.UpdateEarliestLogOffsetRequest(
+        await self._metadata.update_earliest_log_offset(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             offset=offset,
             leader_epoch=leader_epoch,
             replaces=recorded,
         )
-        await call_unary(self._stub.UpdateEarliestLogOffset, request)
 
     async def update_earliest_log_offset(
         self, topic_id_partition: TopicIdPartition, offset: int, leader_epoch: int
     ) -> None:
-        request = pb.UpdateEarliestLogOffsetRequest(
+        await self._metadata.update_earliest_log_offset(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             offset=offset,
             leader_epoch=leader_epoch,
         )
-        await call_unary(self._stub.UpdateEarliestLogOffset, request)
 
     async def on_partition_leadership_changes(
         self, leaders: Mapping[TopicIdPartition, int], followers: Collection[TopicIdPartition]
     ) -> None:
         for request in leadership_requests(leaders, followers):
-            await call_unary(self._stub.OnPartitionLeadershipChanges, request)
+            await self._metadata.on_partition_leadership_changes.send(request)
 
     async def on_stop_partitions(self, partitions: Collection[TopicIdPartition]) -> None:
         for request in stop_requests(partitions):
-            await call_unary(self._stub.OnStopPartitions, request)
+            await self._metadata.on_stop_partitions.send(request)
 
     async def is_ready(self, topic_id_partition: TopicIdPartition) -> bool:
-        request = pb.IsReadyRequest(topic_id_partition=convert.tip_to_pb(topic_id_partition))
-        return (await call_unary(self._stub.IsReady, request)).ready
+        response = await self._metadata.is_ready(
+            topic_id_partition=convert.tip_to_pb(topic_id_partition)
+        )
+        return response.ready
 
     async def watch_partition(
         self, topic_id_partition: TopicIdPartition, from_version: int = 0
@@ -360,7 +322,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
             request = pb.WatchPartitionRequest(
                 topic_id_partition=convert.tip_to_pb(topic_id_partition), from_version=version
             )
-            answers = call_stream(self._stub.WatchPartition, request, deadline_s=FOREVER)
+            answers = self._metadata.watch_partition.within(FOREVER).send(request)
             try:
                 async with aclosing(answers):
                     async for answer in answers:
@@ -374,21 +336,15 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
                 logger.info("watch_resumed", version=version, error=error.message)
 
     async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
-        request = pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
-        answer = await call_unary(self._stub.GetSegmentHistory, request)
-        return [convert.segment_event_from_pb(event, segment_id) for event in answer.events]
+        return await self._metadata.segment_history(segment_id)
 
     async def close(self) -> None:
         await self._connection.close()
 
     @property
-    def _stub(self) -> RemoteLogMetadataServiceAsyncStub:
-        return configured(self._made_stub)
+    def _metadata(self) -> MetadataServiceClient:
+        return configured(self._made_client)
 
     @property
     def _changes(self) -> SegmentChanges:
         return configured(self._made_changes)
-
-    @property
-    def _replacements(self) -> SegmentReplacementServiceAsyncStub:
-        return configured(self._made_replacements)

@@ -1,23 +1,15 @@
 """Sends the changes of segment metadata that callers make at the same time in one request."""
 
-# Lets `inspect.signature` read annotations whose names only type checkers import.
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer_core.bounds.services import SEGMENT_CHANGES
 from aquifer_core.errors import AquiferError, DeadlineExceededError, UnavailableError
 from aquifer_core.runtime.gathered import RequestBatcher
-from aquifer_rpc.client.bulk_deletion import send_deletions
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.request_context import sampled_trace_id
 
-if TYPE_CHECKING:
-    from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
-        RemoteLogMetadataServiceAsyncStub,
-    )
+from aquifer_client.services.metadata import MetadataServiceClient
 
 _CALLS_AT_ONCE: Final = 2
 _MAX_SHARED_BYTES: Final = 16 << 10
@@ -27,8 +19,8 @@ _MAX_SHARED_BYTES: Final = 16 << 10
 class SegmentChanges:
     """Records changes. One that a shared request has not recorded is repeated with its own RPC, which tells why."""
 
-    def __init__(self, stub: RemoteLogMetadataServiceAsyncStub) -> None:
-        self._stub = stub
+    def __init__(self, metadata: MetadataServiceClient) -> None:
+        self._metadata = metadata
         self._batcher: RequestBatcher[pb.SegmentChange, bool | None] = RequestBatcher(
             self._send, most_at_once=_CALLS_AT_ONCE, most_together=SEGMENT_CHANGES.most
         )
@@ -51,7 +43,7 @@ class SegmentChanges:
             return [await self._send_alone(changes[0])]
         request = pb.RecordSegmentChangesRequest(changes=changes)
         try:
-            response = await call_unary(self._stub.RecordSegmentChanges, request)
+            response = await self._metadata.record_segment_changes.send(request)
         except UnavailableError, DeadlineExceededError:
             raise
         except AquiferError:
@@ -61,12 +53,13 @@ class SegmentChanges:
     async def _send_alone(self, change: pb.SegmentChange) -> bool:
         match change.WhichOneof("change"):
             case "add":
-                await call_unary(self._stub.AddRemoteLogSegmentMetadata, change.add)
+                await self._metadata.add_remote_log_segment_metadata.send(change.add)
             case "update":
-                await call_unary(self._stub.UpdateRemoteLogSegmentMetadata, change.update)
+                await self._metadata.update_remote_log_segment_metadata.send(change.update)
             case "deletions":
-                return await send_deletions(self._stub, change.deletions)
+                response = await self._metadata.record_segment_deletions.send(change.deletions)
+                return response.is_recorded
             case _:
                 request = change.partition_deletion
-                await call_unary(self._stub.PutRemotePartitionDeleteMetadata, request)
+                await self._metadata.put_remote_partition_delete_metadata.send(request)
         return True

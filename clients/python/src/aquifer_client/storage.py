@@ -1,15 +1,9 @@
 """The RemoteStorageManager over gRPC."""
 
-# Lets `inspect.signature` read annotations whose names only type checkers import.
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
@@ -21,10 +15,8 @@ from aquifer_core.segment import (
     VerifyProgress,
 )
 from aquifer_rpc import convert
-from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.convert import storage as storage_convert
-from aquifer_rpc.large_messages import WireChunk, WirePiece, decode_piece
-from google.protobuf.message import Message
+from aquifer_rpc.large_messages import WireChunk, decode_piece
 
 from aquifer_client.connected import Connection, configured
 from aquifer_client.segment_parts import (
@@ -35,16 +27,8 @@ from aquifer_client.segment_parts import (
     read_if_small,
     whole_copy,
 )
-
-if TYPE_CHECKING:
-    from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceAsyncStub
-
-_SERVICE: Final = pb.DESCRIPTOR.services_by_name["RemoteStorageService"].full_name
-_PIECE_STREAMS: Final[Mapping[type[Message], str]] = {
-    pb.FetchLogSegmentRequest: "FetchLogSegment",
-    pb.FetchRecordsRequest: "FetchRecords",
-    pb.FetchIndexRequest: "FetchIndex",
-}
+from aquifer_client.services.calls import Stream
+from aquifer_client.services.storage import StorageServiceClient
 
 
 class GrpcRemoteStorageManager(RemoteStorageManager):
@@ -57,9 +41,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
 
     def __init__(self) -> None:
         self._connection = Connection()
-        self._made_stub: RemoteStorageServiceAsyncStub | None = None
-        self._copies: Any = None
-        self._piece_streams: dict[type[Message], Any] = {}
+        self._made_client: StorageServiceClient | None = None
 
     async def configure(self, configs: Mapping[str, str]) -> None:
         """Connects; see `RemoteRoleConfig` for the keys.
@@ -67,33 +49,15 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         Raises:
             InvalidConfigurationError: the properties are invalid, or it is already configured.
         """
-        channel = self._connection.open(configs)
-        self._made_stub = RemoteStorageServiceStub(channel)
-        self._copies = channel.stream_unary(
-            f"/{_SERVICE}/CopyLogSegmentData",
-            request_serializer=encode_copy_message,
-            response_deserializer=pb.CopyLogSegmentDataResponse.FromString,
-        )
-        self._piece_streams = {
-            request: channel.unary_stream(
-                f"/{_SERVICE}/{method}",
-                request_serializer=request.SerializeToString,
-                response_deserializer=decode_piece,
-            )
-            for request, method in _PIECE_STREAMS.items()
-        }
+        self._made_client = StorageServiceClient(self._connection.open(configs))
 
     async def copy_log_segment_data(
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
         """See `RemoteStorageManager`. Bytes are read from the source no faster than the service takes them."""
         deadline_s = self._connection.config.stream_deadline_s
-        upload = partial(
-            call_upload,
-            configured(self._copies),
-            deadline_s=deadline_s,
-            affinity=_affinity(metadata),
-        )
+        copy = self._storage.copy_log_segment_data.encoded_by(encode_copy_message)
+        upload = copy.within(deadline_s).routed_by(_affinity(metadata))
         async with aclosing(copy_messages(metadata, data)) as messages:
 
             async def after(first: Sequence[CopyMessage]) -> AsyncIterator[CopyMessage]:
@@ -107,7 +71,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             # service's error for that.
             is_complete = bool(read) and not isinstance(read[-1], WireChunk)
             first = [whole_copy(read)] if is_complete else read
-            return storage_convert.copy_result_from_pb(await upload(after(first)))
+            return storage_convert.copy_result_from_pb(await upload.send(after(first)))
 
     async def fetch_log_segment(
         self,
@@ -121,7 +85,8 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             end_position=end_position,
         )
         deadline_s = self._connection.config.stream_deadline_s
-        pieces = self._pieces(metadata, request, start_position, deadline_s)
+        fetch = self._storage.fetch_log_segment.within(deadline_s)
+        pieces = _pieces(fetch, request, metadata, start_position)
         async with aclosing(pieces) as contents:
             async for content in contents:
                 yield content
@@ -145,7 +110,8 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             else convert.segment_metadata_to_pb(next_segment),
         )
         deadline_s = self._connection.config.stream_deadline_s
-        async with aclosing(self._pieces(metadata, request, None, deadline_s)) as contents:
+        fetch = self._storage.fetch_records.within(deadline_s)
+        async with aclosing(_pieces(fetch, request, metadata, None)) as contents:
             async for content in contents:
                 yield content
 
@@ -154,12 +120,11 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             metadata=convert.segment_metadata_to_pb(metadata),
             index_type=convert.index_type_to_pb(index_type),
         )
-        async with aclosing(self._pieces(metadata, request, 0, None)) as contents:
+        async with aclosing(_pieces(self._storage.fetch_index, request, metadata, 0)) as contents:
             return b"".join([content async for content in contents])
 
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
-        request = pb.DeleteLogSegmentDataRequest(metadata=convert.segment_metadata_to_pb(metadata))
-        await call_unary(self._stub.DeleteLogSegmentData, request, affinity=_affinity(metadata))
+        await self._storage.delete_segment(metadata, _affinity(metadata))
 
     async def delete_remains(
         self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
@@ -168,7 +133,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             topic_id_partition=convert.tip_to_pb(topic_id_partition), superseded=superseded
         )
         deadline_s = self._connection.config.stream_deadline_s
-        await call_unary(self._stub.DeleteRemains, request, deadline_s=deadline_s)
+        await self._storage.delete_remains.within(deadline_s).send(request)
 
     async def warm_segment(
         self,
@@ -190,12 +155,9 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             start_position=start_position,
             end_position=end_position,
         )
-        answers = call_stream(
-            self._stub.WarmSegment,
-            request,
-            deadline_s=self._connection.config.stream_deadline_s,
-            affinity=_affinity(metadata),
-        )
+        deadline_s = self._connection.config.stream_deadline_s
+        warm = self._storage.warm_segment.within(deadline_s).routed_by(_affinity(metadata))
+        answers = warm.send(request)
         warmed_bytes = 0
         async with aclosing(answers):
             async for answer in answers:
@@ -215,63 +177,47 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             RemoteResourceNotFoundError: the segment is not in the store.
             PreconditionError: one of the keys is missing (ENCRYPTION_KEY_UNAVAILABLE).
         """
-        request = pb.RewrapSegmentRequest(metadata=convert.segment_metadata_to_pb(metadata))
-        answer = await call_unary(self._stub.RewrapSegment, request, affinity=_affinity(metadata))
+        answer = await self._storage.rewrap_segment.routed_by(_affinity(metadata))(
+            metadata=convert.segment_metadata_to_pb(metadata)
+        )
         previous = answer.previous_key_id if answer.HasField("previous_key_id") else None
         return previous, answer.key_id if answer.HasField("key_id") else None
 
     async def describe_segment(self, metadata: RemoteLogSegmentMetadata) -> StoredSegment:
-        request = pb.DescribeSegmentRequest(metadata=convert.segment_metadata_to_pb(metadata))
-        answer = await call_unary(self._stub.DescribeSegment, request, affinity=_affinity(metadata))
-        return convert.stored_segment_from_pb(answer.segment)
+        return await self._storage.manifest(metadata, _affinity(metadata))
 
     async def verify_segment(
         self, metadata: RemoteLogSegmentMetadata
     ) -> AsyncIterator[VerifyProgress]:
-        request = pb.VerifySegmentRequest(metadata=convert.segment_metadata_to_pb(metadata))
-        answers = call_stream(
-            self._stub.VerifySegment,
-            request,
-            deadline_s=self._connection.config.stream_deadline_s,
-            affinity=_affinity(metadata),
-        )
-        async with aclosing(answers):
+        deadline_s = self._connection.config.stream_deadline_s
+        verify = self._storage.verify_segment.within(deadline_s).routed_by(_affinity(metadata))
+        async with verify.open(metadata=convert.segment_metadata_to_pb(metadata)) as answers:
             async for answer in answers:
                 yield storage_convert.verify_progress_from_pb(answer)
 
     async def list_stored_segments(self, prefix: str = "") -> AsyncIterator[StoredSegment]:
-        answers = call_stream(
-            self._stub.ListStoredSegments,
-            pb.ListStoredSegmentsRequest(prefix=prefix),
-            deadline_s=self._connection.config.stream_deadline_s,
-        )
-        async with aclosing(answers):
-            async for answer in answers:
-                yield convert.stored_segment_from_pb(answer.segment)
+        deadline_s = self._connection.config.stream_deadline_s
+        async with aclosing(self._storage.stored_segments(prefix, deadline_s)) as segments:
+            async for segment in segments:
+                yield segment
 
     async def close(self) -> None:
         await self._connection.close()
 
-    def _pieces(
-        self,
-        metadata: RemoteLogSegmentMetadata,
-        request: Message,
-        start_position: int | None,
-        deadline_s: float | None,
-    ) -> AsyncGenerator[bytes | memoryview]:
-        """The checked bytes of a stream of large messages."""
-        configured(self._made_stub)
-        pieces: AsyncGenerator[WirePiece] = call_stream(
-            self._piece_streams[type(request)],
-            request,
-            deadline_s=deadline_s,
-            affinity=_affinity(metadata),
-        )
-        return checked_pieces(pieces, str(metadata.segment_id.id), start_position)
-
     @property
-    def _stub(self) -> RemoteStorageServiceAsyncStub:
-        return configured(self._made_stub)
+    def _storage(self) -> StorageServiceClient:
+        return configured(self._made_client)
+
+
+def _pieces[Request, Response](
+    fetch: Stream[..., Request, Response],
+    request: Request,
+    metadata: RemoteLogSegmentMetadata,
+    start_position: int | None,
+) -> AsyncGenerator[bytes | memoryview]:
+    """Yields the checked bytes of a stream of large messages."""
+    pieces = fetch.decoded_by(decode_piece).routed_by(_affinity(metadata)).send(request)
+    return checked_pieces(pieces, str(metadata.segment_id.id), start_position)
 
 
 def _affinity(metadata: RemoteLogSegmentMetadata) -> bytes:

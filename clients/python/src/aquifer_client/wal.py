@@ -8,21 +8,20 @@ from itertools import count
 from typing import Final
 
 from aquifer.storage.v1 import wal_storage_service_pb2 as pb
-from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalSection
 from aquifer_core.errors import AquiferError, CorruptDataError, ErrorReason, UnavailableError
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 from aquifer_rpc.convert.wal import file_from_pb, verified_data
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, WirePiece, decode_piece, encoded_pieces
 
+from aquifer_client.services.storage import StorageServiceClient
+
 __all__ = ["GrpcWalStore"]
 
-_SERVICE: Final = pb.DESCRIPTOR.services_by_name["WalStorageService"].full_name
 _PUT_RETRIES: Final = RetryPolicy(max_attempts=3, backoff_min_s=0.05, backoff_max_s=0.5)
 _ONE_MESSAGE_BYTES: Final = 256 << 10
 _SCAN_DEADLINE_S: Final = 1800.0
@@ -35,26 +34,8 @@ class GrpcWalStore:
 
     def __init__(self, channel: Channel, cluster_id: str) -> None:
         self._cluster_id = cluster_id
-        self._stub = WalStorageServiceStub(channel)
-        self._put = channel.stream_unary(
-            f"/{_SERVICE}/PutWalFile", response_deserializer=pb.PutWalFileResponse.FromString
-        )
-        # On the wire, a stream of one message is a unary call, which takes a third of the steps.
-        self._put_whole = channel.unary_unary(
-            f"/{_SERVICE}/PutWalFile",
-            request_serializer=pb.PutWalFileRequest.SerializeToString,
-            response_deserializer=pb.PutWalFileResponse.FromString,
-        )
-        self._read = channel.unary_stream(
-            f"/{_SERVICE}/ReadWalFile",
-            request_serializer=pb.ReadWalFileRequest.SerializeToString,
-            response_deserializer=decode_piece,
-        )
-        self._read_whole = channel.unary_unary(
-            f"/{_SERVICE}/ReadWalFile",
-            request_serializer=pb.ReadWalFileRequest.SerializeToString,
-            response_deserializer=decode_piece,
-        )
+        self._storage = StorageServiceClient(channel)
+        self._read = self._storage.read_wal_file.decoded_by(decode_piece)
 
     async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
         """Stores a file durably, with up to three attempts."""
@@ -81,11 +62,9 @@ class GrpcWalStore:
         request = pb.ReadWalFileRequest(
             cluster_id=self._cluster_id, name=str(file), position=position, size_bytes=size
         )
-        affinity = str(file).encode()
-        if 0 < size <= _ONE_MESSAGE_BYTES:
-            responses = _response_of(call_unary(self._read_whole, request, affinity=affinity))
-        else:
-            responses = call_stream(self._read, request, affinity=affinity)
+        read = self._read.routed_by(str(file).encode())
+        is_small = 0 < size <= _ONE_MESSAGE_BYTES
+        responses = _response_of(read.send_for_one(request)) if is_small else read.send(request)
         async with aclosing(responses):
             pieces = [piece async for piece in verified_data(responses, file, position)]
         data: Buffer = pieces[0] if len(pieces) == 1 else b"".join(pieces)
@@ -100,30 +79,28 @@ class GrpcWalStore:
 
     async def stream(self) -> AsyncGenerator[WalFile]:
         """Yields the files of `scan` as they are listed."""
-        request = pb.ScanWalFilesRequest(cluster_id=self._cluster_id, in_pages=True)
-        responses = call_stream(self._stub.ScanWalFiles, request, deadline_s=_SCAN_DEADLINE_S)
-        async with aclosing(responses):
+        scan = self._storage.scan_wal_files.within(_SCAN_DEADLINE_S)
+        async with scan.open(cluster_id=self._cluster_id, in_pages=True) as responses:
             async for response in responses:
                 for file in response.files:
                     yield file_from_pb(file)
 
     async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
         """The partitions in a file's footer. Raises like `read`."""
-        request = pb.DescribeWalFileRequest(cluster_id=self._cluster_id, name=str(file))
-        response = await call_unary(self._stub.DescribeWalFile, request)
+        response = await self._storage.describe_wal_file(
+            cluster_id=self._cluster_id, name=str(file)
+        )
         return tuple(map(tip_from_pb, response.partitions))
 
     async def delete(self, files: Sequence[WalFileId]) -> None:
         """Deletes files without checking for references. Idempotent."""
-        request = pb.DeleteWalFilesRequest(cluster_id=self._cluster_id, names=map(str, files))
-        await call_unary(self._stub.DeleteWalFiles, request)
+        await self._storage.delete_wal_files(cluster_id=self._cluster_id, names=map(str, files))
 
     async def delete_each(self, files: Sequence[WalFileId]) -> dict[WalFileId, str]:
         """Like `delete`, but returns the cause for each file that is left."""
-        request = pb.DeleteWalFilesRequest(
+        response = await self._storage.delete_wal_files(
             cluster_id=self._cluster_id, names=map(str, files), allow_partial=True
         )
-        response = await call_unary(self._stub.DeleteWalFiles, request)
         return {WalFileId.parse(name): cause for name, cause in response.failures.items()}
 
     async def _put_in_one_message(
@@ -131,8 +108,9 @@ class GrpcWalStore:
     ) -> None:
         content = b"".join([batch for section in sections for batch in section.batches])
         request = pb.PutWalFileRequest(header=header, content=content, crc32c=crc32c(content))
+        put = self._storage.put_wal_file.routed_by(header.name.encode())
         try:
-            await call_unary(self._put_whole, request, retry=False, affinity=header.name.encode())
+            await put.retrying(False).send_one(request)
         except UnavailableError as error:
             if error.reason is not ErrorReason.PEER_UNAVAILABLE:
                 raise
@@ -142,8 +120,14 @@ class GrpcWalStore:
     async def _put_in_stream(
         self, header: pb.WalFileHeader, sections: Sequence[WalSection]
     ) -> None:
+        put = self._storage.put_wal_file.routed_by(header.name.encode())
         async with aclosing(_put_messages(header, sections)) as messages:
-            await call_upload(self._put, messages, affinity=header.name.encode())
+            await put.encoded_by(_encode_put).send(messages)
+
+
+def _encode_put(message: pb.PutWalFileRequest | bytes) -> bytes:
+    """Encodes the header. The pieces after it are encoded already."""
+    return message if isinstance(message, bytes) else message.SerializeToString()
 
 
 async def _response_of(call: Awaitable[WirePiece]) -> AsyncGenerator[WirePiece]:
@@ -152,8 +136,8 @@ async def _response_of(call: Awaitable[WirePiece]) -> AsyncGenerator[WirePiece]:
 
 async def _put_messages(
     header: pb.WalFileHeader, sections: Sequence[WalSection]
-) -> AsyncGenerator[object]:
-    yield pb.PutWalFileRequest(header=header).SerializeToString()
+) -> AsyncGenerator[pb.PutWalFileRequest]:
+    yield pb.PutWalFileRequest(header=header)
     position = 0
     for group in _grouped(sections):
         data = group[0] if len(group) == 1 else b"".join(group)

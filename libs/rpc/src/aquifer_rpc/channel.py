@@ -91,15 +91,13 @@ def check_credentials(settings: GrpcClientSettings) -> None:
 
 
 class Channel(grpc.aio.Channel):
-    """A channel whose stubs have deadlines, retries, traces and the errors of `aquifer_core`.
+    """A channel whose calls have deadlines, retries, traces and the errors of `aquifer_core`.
 
-    Use::
+    Use it with a client of `aquifer_client`, or with a generated stub::
 
         async with connect("127.0.0.1:7100") as channel:
-            stub = RemoteStorageServiceStub(channel)
-            answer = await call_unary(stub.DescribeSegment, request, deadline_s=5)
-            async with aclosing(call_stream(stub.FetchIndex, request)) as pieces:
-                async for piece in pieces: ...
+            storage = StorageServiceClient(channel)
+            answer = await storage.describe_segment.within(5)(metadata=metadata)
     """
 
     def __init__(

@@ -11,18 +11,18 @@ from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import (
 )
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_client.process.clock_check import ClockCheck
+from aquifer_client.process.identity_guard import IdentityGuard, refresh_identity
+from aquifer_client.process.presence import present
+from aquifer_client.transaction_log import GrpcTransactionLog
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
-from aquifer_rpc.clock_check import ClockCheck
-from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
-from aquifer_rpc.presence import present
 from aquifer_rpc.process.addresses import WILDCARD_HOSTS
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
-from aquifer_rpc.transaction_client import GrpcTransactionLog
 
 from aquifer_coordinator.adapters.lease_keeper import LeaseKeeper
 from aquifer_coordinator.adapters.metrics import Gauges

@@ -56,13 +56,13 @@ from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
     add_WalMetadataServiceServicer_to_server,
 )
 from aquifer.metadata.v1.write_batch_service_pb2_grpc import add_WriteBatchServiceServicer_to_server
+from aquifer_client.process.presence import serving
 from aquifer_core.bounds.services import REPLICA_WATCHES
 from aquifer_core.concurrency.intake import Intake
 from aquifer_core.health.roster import Load
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.dependency_health import DATABASE, DATABASE_LOGIN
-from aquifer_rpc.presence import serving
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer

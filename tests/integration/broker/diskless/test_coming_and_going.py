@@ -94,7 +94,7 @@ def cut_from_coordinator(monkeypatch, node):
     async def fail():
         raise UnavailableError("no route")
 
-    monkeypatch.setattr(client, "_stub", fail)
+    monkeypatch.setattr(client, "_current_owner", fail)
 
 
 @pytest.mark.parametrize("fault", ["refused", "silent", "coordinator"])

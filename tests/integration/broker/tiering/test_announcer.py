@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_client.services.health import HealthClient
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
@@ -18,7 +19,6 @@ from aquifer_core.state import RemotePartitionDeleteState
 from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.identity import ClusterIdentity
-from aquifer_rpc.client.readiness import is_ready
 from aquifer_rpc.settings import GrpcClientSettings
 from fixtures.manager.service import ManagerBench, manager_bench
 from fixtures.manager.world import SimulatedLog, partition
@@ -209,7 +209,7 @@ async def registered(tmp_path):
         async with both() as channel, both() as reads:
             client = _client(channel, [near, far], reads=reads)
             for each in (channel, reads):
-                await is_ready(each, 60)
+                await HealthClient(each, deadline_s=60).is_serving()
                 await eventually(lambda each=each: each.address_for(b"broker 1") == path.address)
             await client.register(near.broker_address)
             yield client, channel, path

@@ -13,6 +13,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.audit_service_pb2 import AcceptGapsRequest
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.health.bounds import Basis, Declaration
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_manager.adapters.audit_survey import Surveyor
@@ -22,7 +23,6 @@ from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.domain.recovery.ports import RestoreOptions
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.known_bounds import declare_log_starts
 from contract.remote_log_metadata.steps import FINISHED, brought_to
 from fixtures.metadata.cluster_calls import create, fence, register, snapshot
 from sqlalchemy import text
@@ -53,7 +53,9 @@ class Cluster:
         return [(each.code, each.severity) for each in found]
 
     async def declare(self, offset):
-        await declare_log_starts(self.channel, [Declaration(self.where, offset)])
+        await MetadataServiceClient(self.channel).declare_log_starts(
+            [Declaration(self.where, offset)]
+        )
 
     async def accept(self):
         request = AcceptGapsRequest(topic_id=self.topic_id, moved_partitions=[0])

@@ -34,7 +34,7 @@ def session_with(*local_starts):
         return SNAPSHOT
 
     def broker(address):
-        async def describe_logs(logs, retry):
+        async def hosted_logs(logs, retry):
             if (start := local_starts[int(address) - 1]) is None:
                 raise UnavailableError("it is down")
             log = {
@@ -46,7 +46,7 @@ def session_with(*local_starts):
             }
             return [log_description_from_pb(LogDescription(**log))]
 
-        return SimpleNamespace(describe_logs=describe_logs)
+        return SimpleNamespace(hosted_logs=hosted_logs)
 
     return SimpleNamespace(broker=broker, metadata=SimpleNamespace(snapshot=snapshot))
 

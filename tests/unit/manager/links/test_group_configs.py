@@ -31,18 +31,17 @@ class OlderKafka:
     [("classic,consumer", "", 0, 1), ("classic,consumer", "unborn", 1, 0), ("classic", "", 0, 0)],
 )
 async def test_they_are_compared_by_name_or_are_said_to_be_unchecked(
-    monkeypatch, protocols, groups, items, notes
+    protocols, groups, items, notes
 ):
-    async def read(*_):
+    async def read(**_):
         own = pb.ClientSettings(values={CLIENT_SETTINGS[0]: "1"})
         return pb.ReadClientSettingsResponse(brokers={1: own})
 
-    monkeypatch.setattr(of_settings, "call_unary", read)
     context = Row(
         link=pb.Link(groups=groups),
         patterns=LinkPatterns("t", groups=groups),
         run=pb.LinkRun(name="old"),
-        service=Row(ReadClientSettings=None),
+        service=Row(read_client_settings=read),
         overridden=set(),
     )
     settings = of_settings.Settings(context)

@@ -5,6 +5,7 @@ from types import SimpleNamespace as Row
 
 import pytest
 from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.links import LinkPatterns
 from aquifer_core.errors import ErrorReason
 from aquifer_manager.adapters.links import access as of_access
@@ -70,33 +71,34 @@ class LargeSource:
         return Row(group_id=name, error_code=OK, topics=[topic])
 
 
+class RecordingService(MetadataServiceClient):
+    """Notes the requests in `sent`, and gives empty responses."""
+
+    def __init__(self):
+        super().__init__(None)
+        self.sent = []
+
+    async def send_unary(self, method, request, _options):
+        self.sent.append(request)
+        return method.decode(b"")
+
+    async def send_stream(self, method, _request, _options):
+        yield method.decode(b"")
+
+
 @pytest.fixture
-def context(monkeypatch):
-    """`sent` has the requests to the metadata service."""
-
-    async def call(_method, request, **_):
-        made.sent.append(request)
-        is_access = isinstance(request, pb.CopyAccessRequest)
-        return pb.CopyAccessResponse() if is_access else pb.CopyGroupOffsetsResponse()
-
-    async def list_nothing(*_, **__):
-        yield pb.ListCopiedOffsetsResponse()
-
-    for module in (of_access, of_groups):
-        monkeypatch.setattr(module, "call_unary", call)
-    monkeypatch.setattr(of_groups, "call_stream", list_nothing)
-    made = Row(
-        sent=[],
+def context():
+    """`service.sent` has the requests to the metadata service."""
+    return Row(
         run=pb.LinkRun(name="old"),
         link=pb.Link(),
         patterns=LinkPatterns("t"),
         clock=ManualClock(),
-        service=Row(CopyAccess=None, CopyGroupOffsets=None, ListCopiedOffsets=None),
+        service=RecordingService(),
         enforces_acls=False,
         guards_protected=False,
         broker_bytes=0,
     )
-    return made
 
 
 async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promotion(context):
@@ -104,10 +106,10 @@ async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promoti
     source.topics = {f"g{number}": "other" for number in range(4_500)} | {"ours": "t"}
 
     async def copied(*, is_last=False):
-        source.fetched, context.sent = [], []
+        source.fetched, context.service.sent = [], []
         await groups.read(source, COPIES, promoting={"t": 1} if is_last else {}, everything=False)
         await groups.store({"t": "id"}, (), everything=False)
-        return [row.group_id for request in context.sent for row in request.offsets]
+        return [row.group_id for request in context.service.sent for row in request.offsets]
 
     assert await copied() == ["ours"]
     source.topics["g7"], later = "t", []
@@ -152,17 +154,17 @@ async def test_acls_fit_their_messages_and_one_change_sends_one_of_them(context)
     source, access = LargeSource(), of_access.Access(context)
     source.principals = [f"User:{number:01000}" for number in range(5_000)]
     await access.copy(source, bool, (), anyway=False)
-    assert sum(len(request.acls) for request in context.sent) == 5_000
-    assert max(request.ByteSize() for request in context.sent) < 2 << 20
+    assert sum(len(request.acls) for request in context.service.sent) == 5_000
+    assert max(request.ByteSize() for request in context.service.sent) < 2 << 20
 
-    context.sent = []
+    context.service.sent = []
     source.principals.pop()
     await context.clock.sleep(5)
     await access.copy(source, bool, (), anyway=False)
     assert source.acl_listings == 1
     await context.clock.sleep(30)
     await access.copy(source, bool, (), anyway=False)
-    assert len(context.sent) == 1
+    assert len(context.service.sent) == 1
 
 
 @pytest.mark.parametrize("rate", [100_000, 10_000_000])

@@ -36,9 +36,7 @@ async def describe_logs(
         with suppress(AquiferError):
             for start in range(0, len(own), logs_per_request):
                 client = session.broker(broker.broker_log_address)
-                logs += await client.describe_logs(
-                    own[start : start + logs_per_request], retry=retry
-                )
+                logs += await client.hosted_logs(own[start : start + logs_per_request], retry=retry)
         return [(broker.broker_id, log) for log in logs]
 
     reachable = (

@@ -10,7 +10,7 @@ from aquifer_rpc.convert import tip_to_pb
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.manager import Manager
+from aquifer_admin.services.peer import Manager
 
 
 class ManagedPartition(NamedTuple):

@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
+from aquifer_client.services.metadata import ConfigResource
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.config.topic import (
@@ -174,7 +175,8 @@ async def read_default_properties(
     scopes = [""]
     if broker := max(snapshot.brokers, key=lambda broker: broker.alive, default=None):
         scopes.append(str(broker.broker_id))
-        in_file = await metadata.topic_defaults(broker.broker_id) or {}
+        configs = await metadata.describe_configs(ConfigResource.BROKER, str(broker.broker_id))
+        in_file = configs.topic_defaults or {}
         properties |= {name: (text, None) for name, text in in_file.items()}
     for scope in scopes:
         dynamic = snapshot.broker_configs.get(scope, {})

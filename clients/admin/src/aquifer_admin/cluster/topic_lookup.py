@@ -65,7 +65,7 @@ async def locate_partitions(
 
 async def stored_segments_of(session: Session, name: str) -> list[RemoteLogSegmentMetadata]:
     """Lists the manifests' segments of every topic with a name, by topic id, partition and offset."""
-    stored = await session.storage.stored_segments(f"{name}-", _LISTING_S)
+    stored = [segment async for segment in session.storage.stored_segments(f"{name}-", _LISTING_S)]
     found = [own.metadata for own in stored if own.metadata.topic_id_partition.topic == name]
 
     def position(segment: RemoteLogSegmentMetadata) -> tuple[str, int, int]:

@@ -241,7 +241,7 @@ async def read_extents(
     if topic is not None and not extents.topics:
         topic_in(snapshot, topic)
     if ask_storage:
-        zones = await session.storage.connection.zones() if session.options.storage else []
+        zones = await session.storage.channel.zones() if session.options.storage else []
         durability = database_state(await session.metadata.describe_database()).durability
         awaits_mirror = durability is not None and durability.basis is Basis.NEITHER
         return replace(extents, storage_zones=zones, awaits_mirror=awaits_mirror)

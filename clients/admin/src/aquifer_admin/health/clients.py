@@ -15,8 +15,8 @@ from aquifer_rpc.convert.health import finding_from_pb
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.costs.prices import DEFAULT_PRICES, FREE_PUTS_PER_S, MONTH_S
 from aquifer_admin.health.processes import BrokerState, State
-from aquifer_admin.services.broker import Broker
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import Broker
 
 _MAX_LINES: Final = 20
 _USUAL: Final = "diskless.wal.puts.per.second"

@@ -12,7 +12,6 @@ from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT, BrokerInfo
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.health.findings import Finding, FindingCode
-from aquifer_rpc.client.readiness import dependency_trouble
 from aquifer_rpc.dependency_health import (
     DATABASE,
     DATABASE_LOGIN,
@@ -24,8 +23,7 @@ from aquifer_rpc.dependency_health import (
 from aquifer_rpc.errors import is_handshake_failure
 
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.peer import Peer, Role, cause
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Peer, Role, Storage, cause
 
 # A broker's overall status is NOT_SERVING while it catches up, although it is not down.
 _LOG_SERVICE = "aquifer.broker.v1.BrokerLogService"
@@ -154,7 +152,7 @@ class BrokerState:
 async def probe(peer: Peer, service: str = "", deadline_s: float | None = None) -> Probe:
     """Checks a gRPC server, or one of its services."""
     try:
-        is_serving = await peer.is_serving(service, deadline_s)
+        is_serving = await peer.health(deadline_s).is_serving(service)
     except AquiferError as error:
         hint = ", or it needs --tls-ca and a login" if is_handshake_failure(error) else ""
         return Probe(State.UNREACHABLE, cause(error) + hint)
@@ -180,8 +178,7 @@ async def _outage(peer: Peer, state: State, deadline_s: float | None) -> Outage 
         may_fail = dependency is _LOGIN or dependency.only_writes == (state is State.SERVING)
         if dependency.role is peer.role and may_fail:
             with suppress(AquiferError):  # It has no such dependency.
-                wait_s = deadline_s or peer.timeout_s
-                if trouble := await dependency_trouble(peer.channel, dependency.probe, wait_s):
+                if trouble := await peer.health(deadline_s).dependency_trouble(dependency.probe):
                     return Outage(dependency, trouble)
     return None
 

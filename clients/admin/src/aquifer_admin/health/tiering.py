@@ -107,7 +107,7 @@ async def read_wal_findings(session: Session) -> list[Finding]:
     """
     try:
         pins = await leader_pins(session)
-        use = await GrpcJournalStore(session.metadata.connection).epoch_use()
+        use = await GrpcJournalStore(session.metadata.channel).epoch_use()
         # A range from epoch 0 stands for an unconfirmed recovery, which has its own finding.
         if use is not None and any(
             0 < first < use.floor - _WAL_OVERDUE_MS for first, _ in use.used

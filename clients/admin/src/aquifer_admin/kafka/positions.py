@@ -3,13 +3,11 @@
 A viewer's token is enough. `groups` asks the brokers instead, and so also works for Apache Kafka.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import group_state_service_pb2 as state_pb2
 from aquifer_core.bounds.console import CONSOLE_TOPIC_GROUPS
 from aquifer_core.cluster_metadata.topology import TopicInfo
 
@@ -52,10 +50,8 @@ class TopicPositions:
 
 async def topic_positions(metadata: Metadata, topic: TopicInfo) -> TopicPositions:
     """Reads the offsets of the classic, consumer and share groups that have some in a topic."""
-    committing = await _group_ids(partial(metadata.list_groups, topic=topic.name))
-    sharing = await _group_ids(
-        partial(metadata.list_group_states, share_topic_id=str(topic.topic_id))
-    )
+    committing = set(await metadata.groups_with_offsets(topic.name))
+    sharing = set(await metadata.groups_with_state(share_topic_id=str(topic.topic_id)))
     ids = sorted(committing | sharing)
     # A share group commits no offsets.
     names = {str(topic.topic_id): topic.name}
@@ -73,8 +69,7 @@ async def topic_positions(metadata: Metadata, topic: TopicInfo) -> TopicPosition
 
 async def stored_group_ids(metadata: Metadata) -> list[str]:
     """Lists the groups that have offsets or stored members, in order."""
-    committing = await _group_ids(metadata.list_groups)
-    return sorted(committing | await _group_ids(metadata.list_group_states))
+    return sorted({*await metadata.groups_with_offsets(), *await metadata.groups_with_state()})
 
 
 async def group_positions(
@@ -83,20 +78,6 @@ async def group_positions(
     """Lists one group's offsets in order. `names` has the names of all topics by id."""
     found = await _committed(metadata, group, None) or await _shared(metadata, group, names)
     return sorted(found, key=lambda position: (position.topic, position.partition))
-
-
-async def _group_ids(
-    listing: Callable[
-        ..., Awaitable[cluster_pb2.ListGroupsResponse | state_pb2.ListGroupStatesResponse]
-    ],
-) -> set[str]:
-    found: list[str] = []
-    while True:
-        after = found[-1] if found else ""
-        page = await listing(page_size=_PAGE_SIZE, after=after)
-        found += page.group_ids
-        if not page.has_more:
-            return set(found)
 
 
 async def _committed(metadata: Metadata, group: str, topic: TopicInfo | None) -> list[GroupOffset]:
@@ -120,27 +101,20 @@ async def _committed(metadata: Metadata, group: str, topic: TopicInfo | None) ->
 
 
 async def _shared(metadata: Metadata, group: str, names: Mapping[str, str]) -> list[GroupOffset]:
-    found: list[GroupOffset] = []
-    after = None
-    while True:
-        page = await metadata.list_share_states(group_id=group, page_size=_PAGE_SIZE, after=after)
-        found += (
-            GroupOffset(
-                group=group,
-                topic=names[state.topic_id],
-                partition=state.partition,
-                offset=state.start_offset,
-                is_share=True,
-                completed=sum(
-                    offsets.last_offset - offsets.first_offset + 1
-                    for offsets in state.ranges
-                    if offsets.complete
-                ),
-            )
-            for state in page.states
-            if state.topic_id in names and state.start_offset >= 0
+    """Reads a share group's start offsets in the topics whose ids are in `names`."""
+    return [
+        GroupOffset(
+            group=group,
+            topic=names[str(state.topic_id)],
+            partition=state.partition,
+            offset=state.start_offset,
+            is_share=True,
+            completed=sum(
+                offsets.last_offset - offsets.first_offset + 1
+                for offsets in state.ranges
+                if offsets.complete
+            ),
         )
-        if not page.has_more:
-            return found
-        last = page.states[-1]
-        after = state_pb2.ShareState(topic_id=last.topic_id, partition=last.partition)
+        for state in await metadata.share_states(group)
+        if str(state.topic_id) in names and state.start_offset >= 0
+    ]

@@ -23,7 +23,7 @@ from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_admin.output.progress import Progress
 from aquifer_admin.services.blocking import in_thread
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -26,7 +26,7 @@ from aquifer_admin.metadata_topic.moving import (
 )
 from aquifer_admin.output.progress import Progress
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 
 async def known_segments(

@@ -4,8 +4,9 @@ import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 
+from aquifer_client.services.metadata import ConfigResource, Reassignment
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG, THROTTLE_CONFIG
-from aquifer_core.cluster_metadata.topology import TopicPartition
+from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation, TopicPartition
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 
 from aquifer_admin.cluster.lookup import hosted_topics
@@ -22,7 +23,7 @@ _STALLED = "it has come no closer for a minute; check `aquifer status` and the t
 
 async def set_throttle(metadata: Metadata, bytes_per_s: int) -> None:
     """Limits all moves."""
-    await metadata.set_broker_config("", THROTTLE_CONFIG, str(bytes_per_s))
+    await _set_broker_config(metadata, "", THROTTLE_CONFIG, str(bytes_per_s))
 
 
 async def lift_unused_throttle(metadata: Metadata) -> None:
@@ -34,12 +35,19 @@ async def lift_unused_throttle(metadata: Metadata) -> None:
         for info in topic.partitions
     )
     if throttle_of(snapshot) is not None and not is_moving:
-        await metadata.set_broker_config("", THROTTLE_CONFIG, None)
+        await _set_broker_config(metadata, "", THROTTLE_CONFIG, None)
 
 
 async def mark_drained(metadata: Metadata, broker_id: int, *, drained: bool) -> None:
     """Keeps new replicas off a broker, or admits them again."""
-    await metadata.set_broker_config(str(broker_id), DRAINED_CONFIG, "true" if drained else None)
+    await _set_broker_config(metadata, str(broker_id), DRAINED_CONFIG, "true" if drained else None)
+
+
+async def _set_broker_config(metadata: Metadata, name: str, key: str, value: str | None) -> None:
+    """Sets a dynamic config of a broker, or of all if `name` is empty. None deletes it."""
+    operation = ConfigOperation.DELETE if value is None else ConfigOperation.SET
+    change = ConfigChange(key=key, value=value, operation=operation)
+    await metadata.alter_configs(ConfigResource.BROKER, name, [change])
 
 
 async def reassign(
@@ -48,12 +56,17 @@ async def reassign(
     """Starts moves; an empty target cancels one. Returns a line for each reason of a refusal."""
     refused: dict[str, list[TopicPartition]] = {}
     for batch in _batches(list(targets)):
-        results = await metadata.reassign({name: targets[name] for name in batch})
+        results = await metadata.reassign(_reassignment(name, targets[name]) for name in batch)
         for name, result in zip(batch, results, strict=True):
             if result.error:
                 why = f"{result.error.message} ({result.error.reason.value})"
                 refused.setdefault(why, []).append(name)
     return [f"{named(names)}: {why}" for why, names in refused.items()]
+
+
+def _reassignment(name: TopicPartition, replicas: Sequence[int]) -> Reassignment:
+    topic, _, hidden_topic_id = name.topic.partition(IN_TRASH)
+    return Reassignment(topic, name.partition, replicas, hidden_topic_id)
 
 
 async def await_moves(
@@ -102,7 +115,11 @@ def _has_advanced(before: Sequence[MoveInProgress], left: Sequence[MoveInProgres
 async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartition]) -> int:
     """Hands leadership to the first replicas, where they are in sync; returns how many took it."""
     served = [partition for partition in partitions if IN_TRASH not in partition.topic]
-    return sum([await metadata.elect_preferred_leaders(batch) for batch in _batches(served)])
+    elected = 0
+    for batch in _batches(served):
+        results = await metadata.elect_leaders((name.topic, name.partition) for name in batch)
+        elected += sum(result.changed for result in results)
+    return elected
 
 
 def named(partitions: Sequence[TopicPartition | MoveInProgress]) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from aquifer_client.services.metadata import ConfigResource
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import ErrorReason, PreconditionError
@@ -41,7 +42,8 @@ async def _default_of(metadata: Metadata, snapshot: Snapshot, broker_id: int) ->
         if (value := _value(snapshot.broker_configs.get(name, {}))) is not None:
             return value
     # Stored by 0.1.0: the registration of a broker without its defaults, until that broker starts again.
-    if (defaults := await metadata.topic_defaults(broker_id)) is None:
+    configs = await metadata.describe_configs(ConfigResource.BROKER, str(broker_id))
+    if (defaults := configs.topic_defaults) is None:
         return None
     return _value(defaults) or int(TOPIC_DEFINITIONS[_KEY].default)
 

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
+from aquifer_client.services.metadata import ConfigResource
 from aquifer_core.cluster_metadata.topology import ConfigChange, TopicPartition
 from aquifer_core.config.declared import REPLICATION_FACTOR
 
@@ -49,7 +50,7 @@ async def declare_factor(session: Session, topics: Sequence[str], replication_fa
     """Sets the replication factor that coordinated topics show to clients. Idempotent."""
     change = ConfigChange(key=REPLICATION_FACTOR, value=str(replication_factor))
     for topic in topics:
-        await session.metadata.alter_topic_configs(topic, [change])
+        await session.metadata.alter_configs(ConfigResource.TOPIC, topic, [change])
 
 
 async def preview(session: Session, snapshot: Snapshot, proposal: Proposal) -> Outcome:

@@ -116,7 +116,9 @@ async def _scrub(
     where = log.where
     # The store is listed first, because a segment is in metadata before it has objects.
     prefix = f"{where.topic}-{where.topic_id}/{where.partition}/"
-    manifests = await session.storage.stored_segments(prefix, options.timeout_s)
+    manifests = [
+        segment async for segment in session.storage.stored_segments(prefix, options.timeout_s)
+    ]
     stored = [manifest.metadata for manifest in manifests]
     if topic.why_segments_unknown:
         return await _verify_stored(session, log, stored, options)

@@ -16,7 +16,7 @@ from aquifer_core.journal.store import JournalMirror, JournalStore
 from aquifer_admin.recovery.replica_logs import Lineages, ReadLineages, read_lineages
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 
 class StoredFiles(Protocol):
@@ -60,8 +60,8 @@ class Clients:
         return cls(
             metadata=metadata,
             storage=storage,
-            journal=GrpcJournalStore(metadata.connection),
-            mirror_of=partial(GrpcJournalMirror, storage.connection),
-            files_of=partial(GrpcWalStore, storage.connection),
+            journal=GrpcJournalStore(metadata.channel),
+            mirror_of=partial(GrpcJournalMirror, storage.channel),
+            files_of=partial(GrpcWalStore, storage.channel),
             lineages=partial(read_lineages, session),
         )

@@ -24,7 +24,7 @@ from aquifer_admin.recovery.rebuild_plan import StoredSegments
 from aquifer_admin.recovery.rebuilding import Holdings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 _MIN_TIMEOUT_S = 300.0
 _DEFAULT_RETENTION_MS = 7 * 86_400_000

@@ -98,7 +98,7 @@ async def restore_topic(
     """
     new = NewTopic(name=deleted.topic, from_trash=True)
     for _ in range(_REPLACE_ATTEMPTS):
-        result = await session.metadata.create_topic(new, deleted.topic_id)
+        [result] = await session.metadata.create_topics([new], unchecked_id=deleted.topic_id)
         if result.topic and not result.reason:
             return result.topic
         if result.reason is not ErrorReason.TOPIC_ALREADY_EXISTS:

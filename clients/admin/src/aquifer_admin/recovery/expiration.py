@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from aquifer_client.services.metadata import ConfigResource
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import (
     ConfigChange,
@@ -94,7 +95,7 @@ async def confirm(
             )
         )
     for name in resumed:
-        await session.metadata.alter_topic_configs(name, [_RESUME])
+        await session.metadata.alter_configs(ConfigResource.TOPIC, name, [_RESUME])
     return Confirmation(
         paused=[info.name for info in paused],
         resumed=resumed,

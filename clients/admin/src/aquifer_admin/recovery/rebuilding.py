@@ -33,7 +33,7 @@ from aquifer_admin.recovery.rebuild_plan import (
 from aquifer_admin.recovery.replica_logs import ReadLineages
 from aquifer_admin.recovery.spooled_lists import SpooledLists
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 _SEGMENTS_PER_PAGE = 5000
 _PARTITIONS_PER_PAGE = 1000

@@ -18,7 +18,7 @@ from aquifer_rpc.convert.health import gap_to_pb
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.segments.lookup import FINISHED
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 _GAPS_PER_REQUEST: Final = 10_000
 

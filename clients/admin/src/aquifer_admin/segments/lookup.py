@@ -14,7 +14,7 @@ from aquifer_admin.cluster.managed import managers_of
 from aquifer_admin.cluster.topic_lookup import locate_partitions
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.manager import Manager
+from aquifer_admin.services.peer import Manager
 
 FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 

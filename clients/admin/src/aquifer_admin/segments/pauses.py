@@ -10,7 +10,7 @@ from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_admin.cluster.lookup import find_topic, hidden_topic, in_parallel, partitions_of
 from aquifer_admin.cluster.managed import ManagedPartition, read_partitions
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.manager import Manager
+from aquifer_admin.services.peer import Manager
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,1 +1,1 @@
-"""Connections to the services and typed clients. No other package uses gRPC stubs."""
+"""A command's connections: the clients of `aquifer_client`, with errors that name the service."""

@@ -12,12 +12,9 @@ from aquifer_rpc.channel import connect, replicas_of
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
-from aquifer_admin.services.broker import Broker
-from aquifer_admin.services.manager import Manager
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import Peer, Role
+from aquifer_admin.services.peer import Broker, Manager, Peer, Role, Storage
 from aquifer_admin.services.sent_changes import SentChanges
-from aquifer_admin.services.storage import Storage
 
 _CLIENTS: dict[Role | None, type[Peer]] = {
     Role.METADATA: Metadata,

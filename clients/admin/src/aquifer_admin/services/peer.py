@@ -1,16 +1,17 @@
 """The connection to one service, with per-call deadlines and errors that name the service."""
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Sequence
 from contextlib import aclosing
 from enum import StrEnum
-from typing import Any
 
-import grpc.aio
+from aquifer_client.services.broker_log import BrokerLogClient
+from aquifer_client.services.calls import CallOptions, Method, ServiceClient
+from aquifer_client.services.health import HealthClient
+from aquifer_client.services.manager import ManagerServiceClient
+from aquifer_client.services.storage import StorageServiceClient
 from aquifer_core.errors import AquiferError, ErrorReason, InternalError, PreconditionError
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_connect_failure, is_handshake_failure, is_unimplemented
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from aquifer_admin.services.sent_changes import SentChanges
 
@@ -37,92 +38,74 @@ class UnservedCallError(InternalError):
     """The server at a peer's address does not have the RPC."""
 
 
-class Peer:
-    """One service behind one or several addresses, or a broker's log service when it has no role."""
+class Peer(ServiceClient):
+    """One service behind one or several addresses, or a broker's log service when it has no role.
+
+    It hooks into a typed client. Each call is noted in `changes`, and each error keeps its class
+    but names the service, its address and a remedy.
+    """
 
     def __init__(
         self, role: Role | None, addresses: Sequence[str], channel: Channel, timeout_s: float
     ) -> None:
+        super().__init__(channel)
         self.role = role
         self.name = role.value if role else "broker"
         self.address = ",".join(addresses)
-        self.channel: grpc.aio.Channel = channel
-        self.connection = channel
         self.timeout_s = timeout_s
         self.changes = SentChanges()
-        self._bind()
 
-    def _bind(self) -> None:
-        """A typed client declares its calls here."""
-
-    async def ask[Req, Res](
-        self,
-        method: grpc.aio.UnaryUnaryMultiCallable[Req, Res],
-        request: Req,
-        *,
-        timeout_s: float | None = None,
-        once: bool = False,
-    ) -> Res:
-        """Calls a unary RPC.
-
-        Args:
-            timeout_s: the deadline; None uses the default.
-            once: never retry: a retry would only report the effect of the first attempt.
-
-        Raises:
-            AquiferError: of the same class as the service's own, with the service and its address in the text.
-        """
+    async def send_unary[Request, Response](
+        self, method: Method[Request, Response], request: Request, options: CallOptions
+    ) -> Response:
+        """Sends a call. If it has only one attempt, that waits for a connection."""
+        options = self._with_deadline(options)._replace(awaits_connection=not options.retry)
         try:
-            if once:
-                await self.connection.until_connected()
-            response = await call_unary(
-                method, request, deadline_s=timeout_s or self.timeout_s, retry=not once
-            )
+            response = await super().send_unary(method, request, options)
         except AquiferError as error:
             # Of a retried call, an earlier attempt may have got through.
-            if not (once and is_connect_failure(error)):
-                self.note_call(method, request)
+            if options.retry or not is_connect_failure(error):
+                self.changes.note(method.path, request)
             raise self.located(error) from error
-        self.note_call(method, request)
+        self.changes.note(method.path, request)
         return response
 
-    async def read[Req, Res](
-        self,
-        method: grpc.aio.UnaryStreamMultiCallable[Req, Res],
-        request: Req,
-        *,
-        timeout_s: float | None = None,
-    ) -> AsyncGenerator[Res]:
-        """Calls a server-streaming RPC; the deadline holds for the whole stream.
-
-        Raises:
-            AquiferError: as `ask`.
-        """
-        deadline_s = timeout_s or self.timeout_s
-        self.note_call(method, request)
+    async def send_stream[Request, Response](
+        self, method: Method[Request, Response], request: Request, options: CallOptions
+    ) -> AsyncGenerator[Response]:
+        self.changes.note(method.path, request)
+        responses = super().send_stream(method, request, self._with_deadline(options))
         try:
-            async with aclosing(call_stream(method, request, deadline_s=deadline_s)) as messages:
-                async for message in messages:
-                    yield message
+            async with aclosing(responses):
+                async for response in responses:
+                    yield response
         except AquiferError as error:
             raise self.located(error) from error
 
-    async def is_serving(self, service: str = "", timeout_s: float | None = None) -> bool:
-        """Checks the health of the server, or of one of its services, without a retry.
+    async def send_upload[Request, Response](
+        self,
+        method: Method[Request, Response],
+        requests: AsyncIterable[Request],
+        options: CallOptions,
+    ) -> Response:
+        """Sends an upload. Its first request says whether it is a dry run."""
+        later = aiter(requests)
+        first = await anext(later)
 
-        Raises:
-            AquiferError: it is unreachable. The text does not name the service.
-        """
-        stub: Any = health_pb2_grpc.HealthStub(self.channel)
-        request = health_pb2.HealthCheckRequest(service=service)
-        response = await call_unary(
-            stub.Check, request, deadline_s=timeout_s or self.timeout_s, retry=False
-        )
-        return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
+        async def every_request() -> AsyncGenerator[Request]:
+            yield first
+            async for request in later:
+                yield request
 
-    def note_call(self, method: Any, request: Any) -> None:
-        """Notes a call that may have reached the service, so that errors can say that it may have changed something."""
-        self.changes.note(method.name, request)
+        self.changes.note(method.path, first)
+        try:
+            return await super().send_upload(method, every_request(), self._with_deadline(options))
+        except AquiferError as error:
+            raise self.located(error) from error
+
+    def health(self, timeout_s: float | None = None) -> HealthClient:
+        """Returns a client for health checks of the server. Its errors do not name the service."""
+        return HealthClient(self.channel, deadline_s=timeout_s or self.timeout_s)
 
     def located(self, error: AquiferError) -> AquiferError:
         """The same error with service, address and remedy in its text."""
@@ -145,6 +128,9 @@ class Peer:
             retry_after_ms=error.retry_after_ms,
         )
 
+    def _with_deadline(self, options: CallOptions) -> CallOptions:
+        return options._replace(deadline_s=options.deadline_s or self.timeout_s)
+
     def _remedies(self) -> dict[ErrorReason, str]:
         role = self.role
         place = f", or set its address with {role.option} or {role.variable}" if role else ""
@@ -156,6 +142,18 @@ class Peer:
             ErrorReason.UNAUTHENTICATED: "check --token-file or --tls-certificate",
             ErrorReason.INTERNAL: "see its log for details",
         }
+
+
+class Storage(Peer, StorageServiceClient):
+    """The storage service."""
+
+
+class Manager(Peer, ManagerServiceClient):
+    """One manager, or any of several."""
+
+
+class Broker(Peer, BrokerLogClient):
+    """The log service of a broker."""
 
 
 def cause(error: AquiferError) -> str:

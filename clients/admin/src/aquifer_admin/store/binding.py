@@ -8,7 +8,7 @@ from aquifer_core.errors import AquiferError
 
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 from aquifer_admin.store.locations import choose_location, complete_location
 
 

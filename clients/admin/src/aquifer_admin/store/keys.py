@@ -20,8 +20,7 @@ from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.segments.each_segment import Outcomes
 from aquifer_admin.segments.rewrapping import Rewrapped, rewrap_segments
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.peer import Role
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Role, Storage
 
 _WHOLE_STORE_S: Final = 24 * 3600.0
 
@@ -123,7 +122,7 @@ async def rewrap_key(
         raise UsageError(
             f"key {key_id!r} is still active; activate another on every storage service first"
         )
-    stored = await session.storage.stored_segments("", _WHOLE_STORE_S)
+    stored = [segment async for segment in session.storage.stored_segments("", _WHOLE_STORE_S)]
     segments = [segment.metadata for segment in stored if segment.key_id == key_id]
     if not segments:  # Otherwise the key is not misspelt, and each segment says that it is missing.
         await require_known_key(session, key_id)

@@ -3,7 +3,8 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from aquifer_core.cluster_metadata.topology import ConfigChange, TopicResult
+from aquifer_client.services.metadata import ConfigResource
+from aquifer_core.cluster_metadata.topology import ConfigChange, NewPartitions, TopicResult
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE
 from aquifer_core.errors import AquiferError
@@ -45,25 +46,28 @@ async def alter_topic(
     if partitions is not None:
         if changes and not validate_only:
             # Adding partitions cannot be undone, so validate the settings first.
-            await metadata.alter_topic_configs(name, changes, validate_only=True)
-        extended = await metadata.add_partitions(name, partitions, validate_only=validate_only)
+            await metadata.alter_configs(ConfigResource.TOPIC, name, changes, validate_only=True)
+        growth = NewPartitions(name=name, total_count=partitions)
+        [extended] = await metadata.create_partitions([growth], validate_only=validate_only)
         if extended.reason or not changes:
             return Alteration(extended=extended)
     try:
-        configs, omitted = await metadata.alter_topic_configs(
-            name, changes, validate_only=validate_only
+        configs = await metadata.alter_configs(
+            ConfigResource.TOPIC, name, changes, validate_only=validate_only
         )
     except AquiferError as error:
         if extended is None or validate_only:
             raise
         text = f"the partitions were added, the settings were not changed: {error.message}"
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
-    notices = await read_disk_notices(metadata, name, configs)
+    notices = await read_disk_notices(metadata, name, configs.values)
     if not validate_only and any(
         change.key in (DISKLESS_ENABLE, DISKLESS_MODE) for change in changes
     ):
         notices += await _conversion_notices(metadata, name)
-    return Alteration(extended=extended, configs=configs, omitted_configs=omitted, notices=notices)
+    return Alteration(
+        extended=extended, configs=configs.values, omitted_configs=configs.omitted, notices=notices
+    )
 
 
 async def _conversion_notices(metadata: Metadata, name: str) -> tuple[str, ...]:

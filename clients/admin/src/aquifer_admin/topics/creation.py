@@ -34,7 +34,9 @@ async def create_topic(
             f"a {kind} topic needs disks, and every broker is stateless; use --kind coordinated, "
             "or add a broker with a disk"
         )
-    result = await metadata.create_topic(new, topic_id, validate_only=validate_only)
+    [result] = await metadata.create_topics(
+        [new], unchecked_id=topic_id, validate_only=validate_only
+    )
     if result.reason or result.topic is None:
         return Creation(result=result)
     notices = await read_disk_notices(metadata, new.name, result.topic.configs, snapshot)

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from aquifer.metadata.v1.trash_service_pb2 import DescribeTrashResponse
+from aquifer_client.services.metadata import ConfigResource
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import ConfigChange, TopicInfo
 from aquifer_core.config.declared import implied_of
@@ -147,7 +148,10 @@ async def change_text(session: Session, name: str, changes: Sequence[ConfigChang
     if topic is None or not any(_DELETING_KEYS.fullmatch(change.key) for change in changes):
         return None
     try:
-        configs, _ = await session.metadata.alter_topic_configs(name, changes, validate_only=True)
+        altered = await session.metadata.alter_configs(
+            ConfigResource.TOPIC, name, changes, validate_only=True
+        )
+        configs = altered.values
     except InvalidRequestError, PreconditionError:
         return None
     if is_coordinated(topic.configs):

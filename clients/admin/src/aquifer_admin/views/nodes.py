@@ -16,8 +16,8 @@ from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.segments.explanations import Explanation, explanation
 from aquifer_admin.segments.lookup import manager_for
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.manager import Manager
 from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.services.peer import Manager
 
 
 class NodeView:
@@ -72,5 +72,5 @@ class NodeView:
 
 async def _is_serving(manager: Manager) -> bool:
     with suppress(AquiferError):
-        return await manager.is_serving()
+        return await manager.health().is_serving()
     return False

@@ -1,6 +1,7 @@
 """Lists and verifies WAL files."""
 
 from collections.abc import Collection, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass
 
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
@@ -8,7 +9,6 @@ from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.convert import tip_from_pb
-from aquifer_rpc.convert.wal import file_from_pb
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.services.connection import Session
@@ -27,9 +27,9 @@ class DamagedFile:
 async def recorded_files(session: Session, limit: int = 0) -> list[WalFile]:
     """The catalog's files, oldest first, with the partitions that pin them. Limit 0: all."""
     files = []
-    async with session.metadata.list_wal_files.open(with_pins=True) as responses:
-        async for response in responses:
-            files.append(file_from_pb(response.file))
+    async with aclosing(session.metadata.wal_files(with_pins=True)) as listed:
+        async for file in listed:
+            files.append(file)
             if len(files) == limit:
                 break
     return files

@@ -3,11 +3,9 @@
 from collections.abc import Collection
 from typing import Final
 
-from aquifer.metadata.v1 import trash_service_pb2 as pb
-from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.telemetry.named_counters import end_topic_series
 
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
@@ -26,12 +24,13 @@ def end_series_of_deleted_topics(view: ClusterView, change: ClusterChange) -> No
 
 async def ask_fates(channel: Channel, topic_ids: Collection[KafkaUuid]) -> TopicFates:
     """Implements `AskFates`."""
-    stub, texts = TrashServiceStub(channel), list(map(str, topic_ids))
+    metadata, texts = MetadataServiceClient(channel), list(map(str, topic_ids))
     kept: set[KafkaUuid] = set()
     gone: set[KafkaUuid] = set()
     for start in range(0, len(texts), _IDS_PER_CALL):
-        request = pb.GetTopicFatesRequest(topic_ids=texts[start : start + _IDS_PER_CALL])
-        response = await call_unary(stub.GetTopicFates, request, deadline_s=_DEADLINE_S)
+        response = await metadata.get_topic_fates.within(_DEADLINE_S)(
+            topic_ids=texts[start : start + _IDS_PER_CALL]
+        )
         kept.update(map(KafkaUuid.parse, response.kept))
         gone.update(map(KafkaUuid.parse, response.gone))
     return TopicFates(kept=kept, gone=gone)

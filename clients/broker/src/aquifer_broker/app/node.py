@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_client.process.clock_check import ClockCheck
+from aquifer_client.process.presence import known_replicas, present
 from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.identity import USED_STORE_KEY
 from aquifer_core.cluster_metadata.links import ENFORCED_ACLS_FEATURE
@@ -27,8 +29,6 @@ from aquifer_rpc.auth.audit import reporting_suppressed
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
-from aquifer_rpc.clock_check import ClockCheck
-from aquifer_rpc.presence import known_replicas, present
 
 from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components

@@ -6,9 +6,9 @@ from contextvars import copy_context
 from dataclasses import dataclass, replace
 from functools import cache, partial
 
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.known_bounds import declare_log_starts
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.app.deleted_topics import ask_fates
@@ -85,7 +85,9 @@ async def start_declarations(
     if channel is None:
         return declare_nothing
     directory = None if config.is_stateless else config.log_dirs[0]
-    declarations = StartDeclarations(partial(declare_log_starts, channel), directory=directory)
+    declarations = StartDeclarations(
+        MetadataServiceClient(channel).declare_log_starts, directory=directory
+    )
     await starting.enter_async_context(declarations.loop)
     return declarations.declare
 

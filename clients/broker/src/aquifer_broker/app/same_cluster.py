@@ -2,14 +2,11 @@
 
 from typing import Final
 
-from aquifer.manager.v1.remote_log_manager_service_pb2 import ListPartitionsRequest
-from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
-from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
 from aquifer_client import RemoteRoleConfig
+from aquifer_client.services.manager import ManagerServiceClient
+from aquifer_client.services.storage import StorageServiceClient
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidConfigurationError
 from aquifer_rpc.channel import connect
-from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.request_context import untraced
 
 from aquifer_broker.config.broker_config import BrokerConfig
@@ -25,10 +22,8 @@ async def ask_manager(config: BrokerConfig, _cluster_id: str, deadline_s: float)
     async with connect(
         config.manager_endpoints, settings=client_settings(config.values)
     ) as channel:
-        method = RemoteLogManagerServiceStub(channel).ListPartitions
-        request = ListPartitionsRequest(topic=_NO_TOPIC)
-        async for _ in call_stream(method, request, deadline_s=deadline_s, retry=False):
-            pass
+        manager = ManagerServiceClient(channel)
+        await manager.list_partitions.within(deadline_s).retrying(False)(topic=_NO_TOPIC)
 
 
 async def ask_storage(config: BrokerConfig, cluster_id: str, deadline_s: float) -> None:
@@ -36,8 +31,8 @@ async def ask_storage(config: BrokerConfig, cluster_id: str, deadline_s: float) 
     if (properties := wal_store_properties(config, cluster_id)).get("endpoints"):
         role = RemoteRoleConfig.parse(properties)
         async with connect(role.endpoints, settings=role.client_settings()) as channel:
-            method = RemoteStorageServiceStub(channel).GetCapabilities
-            await call_unary(method, GetCapabilitiesRequest(), deadline_s=deadline_s, retry=False)
+            storage = StorageServiceClient(channel)
+            await storage.get_capabilities.within(deadline_s).retrying(False)()
 
 
 async def require_same_cluster(config: BrokerConfig, cluster_id: str) -> None:

@@ -3,13 +3,12 @@
 from typing import Final
 
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
-from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.bounds.access import ACCESS_CHANGE
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.call_limit import CallLimit
-from aquifer_rpc.client.calls import call_stream, call_unary, limited
 from aquifer_rpc.convert.access import (
     acl_from_pb,
     acl_to_pb,
@@ -26,17 +25,15 @@ class GrpcAccessStore:
     """Implements `AccessStore`."""
 
     def __init__(self, channel: Channel, changes: CallLimit) -> None:
-        self._stub = AccessControlServiceStub(channel)
-        self._changes = limited(self._stub, changes)
+        self._metadata = MetadataServiceClient(channel, deadline_s=_DEADLINE_S)
+        self._changes = MetadataServiceClient(channel, deadline_s=_DEADLINE_S, limit=changes)
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
         request = pb.SyncAccessControlRequest(seen_version=seen_version, cached=cached)
         acls: list[Acl] = []
         credentials: list[ScramCredential] = []
         part = None
-        async for part in call_stream(
-            self._stub.SyncAccessControl, request, deadline_s=_DEADLINE_S
-        ):
+        async for part in self._metadata.sync_access_control.send(request):
             acls += map(acl_from_pb, part.acls)
             credentials += map(credential_from_pb, part.credentials)
         if part is None:
@@ -56,13 +53,13 @@ class GrpcAccessStore:
             ],
         )
         ACCESS_CHANGE.check(request.ByteSize())
-        await call_unary(self._changes.AlterAccessControl, request, deadline_s=_DEADLINE_S)
+        await self._changes.alter_access_control.send(request)
 
     async def sync_quotas(self, cached_version: int | None) -> QuotaState | None:
         request = pb.SyncClientQuotasRequest(cached_version=cached_version)
         quotas: dict[QuotaKey, float] = {}
         part = None
-        async for part in call_stream(self._stub.SyncClientQuotas, request, deadline_s=_DEADLINE_S):
+        async for part in self._metadata.sync_client_quotas.send(request):
             quotas |= {quota_key_from_pb(quota): quota.bytes_per_second for quota in part.quotas}
         return None if part is None else QuotaState(version=part.version, quotas=quotas)
 
@@ -71,4 +68,4 @@ class GrpcAccessStore:
             changes=[quota_to_pb(*change) for change in changes.items()]
         )
         ACCESS_CHANGE.check(request.ByteSize())
-        await call_unary(self._changes.AlterClientQuotas, request, deadline_s=_DEADLINE_S)
+        await self._changes.alter_client_quotas.send(request)

@@ -3,11 +3,10 @@
 from typing import Final
 
 from aquifer.metadata.v1 import group_lag_service_pb2 as pb
-from aquifer.metadata.v1.group_lag_service_pb2_grpc import GroupLagServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.lag import EndOffsets, GroupLag, LagKind, LagSummary
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
 
 _DEADLINE_S: Final = 10.0
 _KINDS: Final = {LagKind.CONSUMER: pb.LAG_KIND_CONSUMER, LagKind.SHARE: pb.LAG_KIND_SHARE}
@@ -17,14 +16,14 @@ class GrpcGroupLag:
     """Asks the metadata service for lag."""
 
     def __init__(self, channel: Channel) -> None:
-        self._stub = GroupLagServiceStub(channel)
+        self._metadata = MetadataServiceClient(channel, deadline_s=_DEADLINE_S)
 
     async def summarize(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
         """See `ClusterMetadata.summarize_lag`. Not retried, because the end offsets grow old."""
         topic_ids = await self._consumed(kind, list(ends))
-        request = pb.SummarizeGroupLagRequest(
+        response = await self._metadata.summarize_group_lag(
             kind=_KINDS[kind],
             broker_id=broker_id,
             topics=[
@@ -32,9 +31,6 @@ class GrpcGroupLag:
                 for topic_id in topic_ids
             ],
             limit=limit,
-        )
-        response = await call_unary(
-            self._stub.SummarizeGroupLag, request, deadline_s=_DEADLINE_S, retry=False
         )
         return LagSummary(
             largest=tuple(
@@ -46,8 +42,7 @@ class GrpcGroupLag:
 
     async def _consumed(self, kind: LagKind, topic_ids: list[KafkaUuid]) -> list[KafkaUuid]:
         """The topics in which a group has a position."""
-        request = pb.ListConsumedTopicsRequest(kind=_KINDS[kind], topic_ids=map(str, topic_ids))
-        response = await call_unary(
-            self._stub.ListConsumedTopics, request, deadline_s=_DEADLINE_S, retry=False
+        response = await self._metadata.list_consumed_topics(
+            kind=_KINDS[kind], topic_ids=map(str, topic_ids)
         )
         return list(map(KafkaUuid.parse, response.topic_ids))

@@ -4,16 +4,15 @@ from collections.abc import Sequence
 from typing import Final
 
 from aquifer.metadata.v1 import group_state_service_pb2 as pb
-from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
+from aquifer_client.metadata_calls import MetadataCalls
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.groups import ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import Coordination
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary, limited
 from aquifer_rpc.convert.cluster import coordination_to_pb
 from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
-from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_pages
-from aquifer_rpc.metadata_calls import MetadataCalls
+from aquifer_rpc.group_pages import PAGE_SIZE, pages
 
 _DEADLINE_S: Final = 5.0
 
@@ -22,21 +21,15 @@ class GrpcGroupStateStore:
     """Implements GroupStateStore."""
 
     def __init__(self, channel: Channel, calls: MetadataCalls) -> None:
-        stub = GroupStateServiceStub(channel)
         self._calls = calls
-        self._stub, self._changes = limited(stub, calls.singles), limited(stub, calls.changes)
+        self._singles = MetadataServiceClient(channel, deadline_s=_DEADLINE_S, limit=calls.singles)
+        self._changes = MetadataServiceClient(channel, deadline_s=_DEADLINE_S, limit=calls.changes)
 
     async def group_ids(self) -> list[str]:
-        return await read_pages(
-            self._stub.ListGroupStates,
-            lambda last: pb.ListGroupStatesRequest(page_size=PAGE_SIZE, after=last),
-            "group_ids",
-            _DEADLINE_S,
-        )
+        return await self._singles.groups_with_state()
 
     async def get(self, group_id: str) -> StoredGroup:
-        request = pb.GetGroupStateRequest(group_id=group_id)
-        response = await call_unary(self._stub.GetGroupState, request, deadline_s=_DEADLINE_S)
+        response = await self._singles.get_group_state(group_id=group_id)
         return StoredGroup(response.version, response.document)
 
     async def put(
@@ -50,22 +43,12 @@ class GrpcGroupStateStore:
             coordinator=coordination_to_pb(coordination),
         )
         if group.version:
-            await self._calls.write("put_group_state", request, self._stub.PutGroupState)
+            await self._calls.write("put_group_state", request, self._singles.put_group_state)
         else:
-            await call_unary(self._changes.PutGroupState, request, deadline_s=_DEADLINE_S)
+            await self._changes.put_group_state.send(request)
 
     async def shares(self, group_id: str) -> list[ShareState]:
-        states = await read_pages(
-            self._stub.ListShareStates,
-            lambda last: pb.ListShareStatesRequest(
-                group_id=group_id,
-                page_size=PAGE_SIZE,
-                after=last and pb.ShareState(topic_id=last.topic_id, partition=last.partition),
-            ),
-            "states",
-            _DEADLINE_S,
-        )
-        return [share_state_from_pb(state) for state in states]
+        return await self._singles.share_states(group_id)
 
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination
@@ -76,19 +59,18 @@ class GrpcGroupStateStore:
                 group_id=group_id, states=page, coordinator=coordination_to_pb(coordination)
             )
             deadline_s = _DEADLINE_S + len(page) / PAGE_SIZE
-            await call_unary(self._changes.ResetShareStates, request, deadline_s=deadline_s)
+            await self._changes.reset_share_states.within(deadline_s).send(request)
 
     async def claim_share(
         self, group_id: str, topic_id: KafkaUuid, partition: int, leader_epoch: int, token: int
     ) -> ShareState:
-        request = pb.ClaimShareStateRequest(
+        response = await self._singles.claim_share_state(
             group_id=group_id,
             topic_id=str(topic_id),
             partition=partition,
             leader_epoch=leader_epoch,
             token=token,
         )
-        response = await call_unary(self._stub.ClaimShareState, request, deadline_s=_DEADLINE_S)
         return share_state_from_pb(response.state)
 
     async def write_share(
@@ -101,4 +83,4 @@ class GrpcGroupStateStore:
             sequence=sequence,
             is_first=is_first,
         )
-        await self._calls.write("write_share_state", request, self._stub.WriteShareState)
+        await self._calls.write("write_share_state", request, self._singles.write_share_state)

@@ -9,13 +9,12 @@ from typing import Final
 
 import structlog
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
-from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.cluster_metadata.recovery import RESTORE_VERSION_GAP
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary, call_upload
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.dirs.inventory import take_inventory
@@ -73,9 +72,9 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
 
 
 async def _send(channel: Channel, request: pb.ReportLocalLogsRequest) -> pb.ReportLocalLogsResponse:
-    stub = ClusterRecoveryServiceStub(channel)
+    metadata = MetadataServiceClient(channel)
     if request.ByteSize() <= _MESSAGE_BYTES:
-        return await call_unary(stub.ReportLocalLogs, request)
+        return await metadata.report_local_logs.send(request)
 
     async def parts() -> AsyncIterator[pb.ReportLocalLogsInPartsRequest]:
         for start in range(0, max(len(request.logs), len(request.strays)), _LOGS_PER_PART):
@@ -87,7 +86,7 @@ async def _send(channel: Channel, request: pb.ReportLocalLogsRequest) -> pb.Repo
             )
             yield pb.ReportLocalLogsInPartsRequest(part=part)
 
-    return (await call_upload(stub.ReportLocalLogsInParts, parts())).result
+    return (await metadata.report_local_logs_in_parts.send(parts())).result
 
 
 def is_from_replaced_database(update: ClusterUpdate, view: ClusterView) -> bool:

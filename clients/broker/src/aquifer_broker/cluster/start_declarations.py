@@ -11,7 +11,7 @@ import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.bounds import Declaration
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_rpc.known_bounds import BOUNDS_PER_MESSAGE
+from aquifer_rpc.convert.known_bounds import BOUNDS_PER_MESSAGE
 from aquifer_rpc.process.durability import flush_to_disk
 from aquifer_rpc.process.supervised import SupervisedLoop
 

@@ -2,22 +2,12 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from contextlib import aclosing
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from aquifer.manager.v1.remote_log_manager_service_pb2 import (
-    DescribeLogEndsRequest,
-    ListPartitionsRequest,
-)
-from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
-from aquifer.metadata.v1.kafka_cluster_service_pb2 import ListKafkaBrokersRequest
-from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
-from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
-    ReadReplicaServiceStub,
-    ReplicaSourceServiceStub,
-)
-from aquifer_core.bounds.services import SOURCE_RANGES
+from aquifer_client.services.health import HealthClient
+from aquifer_client.services.manager import ManagerServiceClient
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.read_replica import (
     EpochFloor,
     SourceChanges,
@@ -28,22 +18,11 @@ from aquifer_core.cluster_metadata.read_replica import (
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.client.readiness import is_ready
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
-from aquifer_rpc.convert.read_replica import (
-    source_range_from_pb,
-    source_topic_from_pb,
-    source_topic_to_pb,
-)
+from aquifer_rpc.convert.read_replica import source_topic_from_pb, source_topic_to_pb
 from aquifer_rpc.kafka_reports import replicas_of
 
 from aquifer_broker.hosting.source_log import MeasuredEnd
-
-if TYPE_CHECKING:
-    from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
-        RemoteLogManagerServiceAsyncStub,
-    )
 
 _DEADLINE_S: Final = 10.0
 _ENDS_DEADLINE_S: Final = 4.0
@@ -58,18 +37,14 @@ class SourceClient:
 
     def __init__(self, metadata: Channel, managers: Sequence[Channel]) -> None:
         """Each of `managers` leads to one manager, since each knows only its own brokers."""
-        self._stub = ReplicaSourceServiceStub(metadata)
-        self._kafka = KafkaClusterServiceStub(metadata)
-        self._managers = [RemoteLogManagerServiceStub(channel) for channel in managers]
+        self._metadata = MetadataServiceClient(metadata, deadline_s=_DEADLINE_S)
+        self._managers = [
+            ManagerServiceClient(channel, deadline_s=_DEADLINE_S) for channel in managers
+        ]
 
     async def topics(self, cluster_id: str) -> SourceTopics:
         """See `ListSourceTopics`."""
-        request = pb.ListSourceTopicsRequest(cluster_id=cluster_id)
-        stream = call_stream(
-            self._stub.ListSourceTopics, request, deadline_s=_DEADLINE_S, retry=False
-        )
-        async with aclosing(stream):
-            pages = [page async for page in stream]
+        pages = await self._metadata.list_source_topics.retrying(False)(cluster_id=cluster_id)
         topics = tuple(source_topic_from_pb(topic) for page in pages for topic in page.topics)
         return SourceTopics(pages[0].cluster_id, pages[0].apache_kafka, topics)
 
@@ -77,27 +52,11 @@ class SourceClient:
         self, partitions: Sequence[TopicIdPartition], *, retry: bool = True
     ) -> list[SourceRange]:
         """See `DescribeSourceRanges`."""
-        ranges: list[SourceRange] = []
-        for start in range(0, len(partitions), SOURCE_RANGES.most):
-            some = partitions[start : start + SOURCE_RANGES.most]
-            request = pb.DescribeSourceRangesRequest(
-                topic_ids=[str(tip.topic_id) for tip in some],
-                partitions=[tip.partition for tip in some],
-            )
-            response = await call_unary(
-                self._stub.DescribeSourceRanges, request, deadline_s=_DEADLINE_S, retry=retry
-            )
-            ranges += map(source_range_from_pb, response.ranges)
-        return ranges
+        return await self._metadata.source_ranges(partitions, retry=retry)
 
     async def changes(self, cursor: int) -> SourceChanges:
         """See `ListSourceChanges`."""
-        request = pb.ListSourceChangesRequest(cursor=cursor)
-        response = await call_unary(
-            self._stub.ListSourceChanges, request, deadline_s=_DEADLINE_S, retry=False
-        )
-        changed = zip(map(KafkaUuid.parse, response.topic_ids), response.partitions, strict=True)
-        return SourceChanges(response.cursor, None if response.everything else tuple(changed))
+        return await self._metadata.source_changes(cursor, retry=False)
 
     async def measured_ends(
         self, partitions: Sequence[TopicIdPartition], reported_within_s: float
@@ -110,13 +69,11 @@ class SourceClient:
         asked_s = asyncio.get_running_loop().time()
 
         async def of_kafka() -> list[tuple[TopicIdPartition, MeasuredEnd]]:
-            request = pb.DescribeSourceEndsRequest(
+            describe = self._metadata.describe_source_ends.within(_ENDS_DEADLINE_S).retrying(False)
+            response = await describe(
                 topic_ids=[str(tip.topic_id) for tip in partitions],
                 partitions=[tip.partition for tip in partitions],
                 received_within_ms=int(1000 * reported_within_s),
-            )
-            response = await call_unary(
-                self._stub.DescribeSourceEnds, request, deadline_s=_ENDS_DEADLINE_S, retry=False
             )
             return [
                 (
@@ -127,11 +84,10 @@ class SourceClient:
             ]
 
         async def of_nodes(
-            manager: RemoteLogManagerServiceAsyncStub,
+            manager: ManagerServiceClient,
         ) -> list[tuple[TopicIdPartition, MeasuredEnd]]:
-            request = DescribeLogEndsRequest(partitions=map(tip_to_pb, partitions))
-            response = await call_unary(
-                manager.DescribeLogEnds, request, deadline_s=_ENDS_DEADLINE_S, retry=False
+            response = await manager.describe_log_ends.within(_ENDS_DEADLINE_S).retrying(False)(
+                partitions=map(tip_to_pb, partitions)
             )
             return [
                 (
@@ -154,10 +110,7 @@ class SourceClient:
     async def kafka_log_ends(self, cluster_id: str) -> LogEnds:
         """Returns the log end offsets that Apache Kafka's brokers last reported."""
         ends: LogEnds = {}
-        stream = call_stream(
-            self._kafka.ListKafkaBrokers, ListKafkaBrokersRequest(), deadline_s=_DEADLINE_S
-        )
-        async with aclosing(stream):
+        async with self._metadata.list_kafka_brokers.open() as stream:
             async for broker in stream:
                 if broker.report.cluster_id != cluster_id:
                     continue
@@ -175,18 +128,11 @@ class SourceClient:
         ends: LogEnds = {}
         failures = []
         for manager in self._managers:
-            stream = call_stream(
-                manager.ListPartitions, ListPartitionsRequest(), deadline_s=_DEADLINE_S, retry=False
-            )
             try:
-                async with aclosing(stream):
-                    async for page in stream:
-                        ends |= {
-                            (tip.topic_id, tip.partition): partition.log_end_offset
-                            for partition in page.partitions
-                            if partition.leader and partition.log_end_offset >= 0
-                            for tip in (partition.topic_id_partition,)
-                        }
+                async for state in manager.partition_states(retry=False):
+                    if state.leader and state.log_end_offset >= 0:
+                        where = state.topic_id_partition
+                        ends[where.topic_id, where.partition] = state.log_end_offset
             except AquiferError as error:
                 failures.append(error)
         if len(failures) == len(self._managers):
@@ -203,7 +149,7 @@ async def check_storage(channels: Sequence[Channel]) -> None:
     failure: AquiferError | None = None
     for channel in channels:
         try:
-            if await is_ready(channel, _DEADLINE_S):
+            if await HealthClient(channel, deadline_s=_DEADLINE_S).is_serving():
                 return
             failure = UnavailableError(
                 "it is not ready, as when its object store is down, refuses it or is not the source's"
@@ -218,21 +164,16 @@ class ReadReplicaClient:
     """Client of `ReadReplicaService`."""
 
     def __init__(self, channel: Channel) -> None:
-        self._stub = ReadReplicaServiceStub(channel)
+        self._metadata = MetadataServiceClient(channel, deadline_s=_DEADLINE_S)
 
     async def source(self) -> str:
         """The cluster that the database follows; empty if none."""
-        response = await call_unary(
-            self._stub.DescribeReadReplica,
-            pb.DescribeReadReplicaRequest(),
-            deadline_s=_DEADLINE_S,
-        )
+        response = await self._metadata.describe_read_replica()
         return response.source_cluster_id
 
     async def bind(self, source_cluster_id: str) -> None:
         """See `BindReadReplica`."""
-        request = pb.BindReadReplicaRequest(source_cluster_id=source_cluster_id)
-        await call_unary(self._stub.BindReadReplica, request, deadline_s=_DEADLINE_S)
+        await self._metadata.bind_read_replica(source_cluster_id=source_cluster_id)
 
     async def alter(
         self,
@@ -243,7 +184,7 @@ class ReadReplicaClient:
         floors: Iterable[EpochFloor] = (),
     ) -> int:
         """See `AlterReplicaTopics`; returns the cluster version."""
-        request = pb.AlterReplicaTopicsRequest(
+        response = await self._metadata.alter_replica_topics.within(_ALTER_DEADLINE_S)(
             broker_epoch=broker_epoch,
             removed_topic_ids=map(str, removed),
             topics=map(source_topic_to_pb, topics),
@@ -252,12 +193,8 @@ class ReadReplicaClient:
                 for topic_id, number, epoch in floors
             ],
         )
-        response = await call_unary(
-            self._stub.AlterReplicaTopics, request, deadline_s=_ALTER_DEADLINE_S
-        )
         return response.version
 
     async def report(self, report: pb.ReadReplicaReport) -> None:
         """See `ReportReadReplica`."""
-        request = pb.ReportReadReplicaRequest(report=report)
-        await call_unary(self._stub.ReportReadReplica, request, deadline_s=_DEADLINE_S)
+        await self._metadata.report_read_replica(report=report)

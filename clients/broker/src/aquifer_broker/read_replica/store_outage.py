@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from aquifer_client.services.health import HealthClient
 from aquifer_core.errors import AquiferError, DeadlineExceededError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.readiness import dependency_trouble
 from aquifer_rpc.dependency_health import OBJECT_STORE
 
 _DEADLINE_S: Final = 5.0
@@ -27,7 +27,8 @@ async def store_outage(broker: str, channels: Sequence[Channel]) -> Finding | No
 
 async def _cause(channel: Channel) -> str | None:
     try:
-        trouble = await dependency_trouble(channel, OBJECT_STORE, _DEADLINE_S)
+        health = HealthClient(channel, deadline_s=_DEADLINE_S)
+        trouble = await health.dependency_trouble(OBJECT_STORE)
     except DeadlineExceededError:
         return "the source's storage service does not answer"
     except AquiferError:

@@ -5,7 +5,7 @@ from typing import Final
 
 import structlog
 from aquifer.metadata.v1.metadata_topic_service_pb2 import CreateMetadataTopicRequest
-from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_core.cluster_metadata.metadata_topic import (
     METADATA_TOPIC_FEATURE,
@@ -18,7 +18,6 @@ from aquifer_core.cluster_metadata.metadata_topic import (
 from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo
 from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError, PreconditionError
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.cluster import new_topic_to_pb
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -55,7 +54,7 @@ class MetadataTopicKeeper:
         cluster: ClusterMetadata,
     ) -> None:
         self._config = config
-        self._service = MetadataTopicServiceStub(channel)
+        self._service = MetadataServiceClient(channel)
         self._node_id = node_id
         self._view = view
         self._cluster = cluster
@@ -94,7 +93,7 @@ class MetadataTopicKeeper:
             topic=new_topic_to_pb(self._config.new_topic()), validate_only=validate_only
         )
         try:
-            await call_unary(self._service.CreateMetadataTopic, request)
+            await self._service.create_metadata_topic.send(request)
         except PreconditionError as error:
             raise InvalidConfigurationError(error.message) from error
         except InvalidRequestError as error:

@@ -6,10 +6,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
 from math import inf
-from typing import Any, Final, Self
+from typing import Final, Self
 
 from aquifer.coordinator.v1 import batch_coordinator_service_pb2 as pb
-from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import BatchCoordinatorServiceStub
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import (
     AquiferError,
@@ -22,11 +21,13 @@ from aquifer_core.journal.following import Position, Update, decode_updates, enc
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import JournalStore
 from aquifer_core.runtime.gathered import RequestBatcher
-from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.channel import connect
 from aquifer_rpc.client.call_batches import CallBatches
-from aquifer_rpc.client.calls import call_on_stream, call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.settings import GrpcClientSettings
+
+from aquifer_client.services.calls import Unary
+from aquifer_client.services.coordinator import CoordinatorServiceClient
 
 _DEADLINE_S: Final = 5.0
 _OVERDUE_S: Final = 1.0
@@ -57,7 +58,7 @@ class CoordinatorClient:
         self._markers = CallBatches(self._write_markers)
         self._is_current = False
         self._address = ""
-        self._owner: tuple[Channel, BatchCoordinatorServiceStub] | None = None
+        self._owner: CoordinatorServiceClient | None = None
         self._failed_s = -inf
         self._overdue: set[object] = set()
         self._watch: asyncio.Task[None] | None = None
@@ -71,7 +72,7 @@ class CoordinatorClient:
             self._watch.cancel()
             await asyncio.wait([self._watch])
         if self._owner is not None:
-            await self._owner[0].close()
+            await self._owner.channel.close()
 
     @property
     def is_troubled(self) -> bool:
@@ -83,7 +84,7 @@ class CoordinatorClient:
         request = pb.CommitBatchesRequest(
             shard=self._shard, commits=encode_commits(commits), transactional_ids=ids
         )
-        response = await self._call(lambda stub: _unary(stub.CommitBatches, request))
+        response = await self._call(lambda owner: _send(owner.commit_batches, request))
         return decode_results(response.results)
 
     async def end_transaction(
@@ -105,7 +106,7 @@ class CoordinatorClient:
         """Never repeats a request, because the first might still arrive and end the producer's next transaction."""
         request, *further = requests
         request.further.extend(further)
-        response = await self._call(lambda stub: _unary(stub.WriteMarkers, request))
+        response = await self._call(lambda owner: _send(owner.write_markers, request))
         ignored = further[len(response.further) :]
         singly = await gather_all(self._write_markers([each]) for each in ignored)
         return [response, *response.further, *chain.from_iterable(singly)]
@@ -135,10 +136,10 @@ class CoordinatorClient:
         # opening one is checked again.
         is_poll = max_wait_s > 0 and not opens
         response = await self._call(
-            lambda stub: (
-                self._poll(stub, request)
+            lambda owner: (
+                self._poll(owner, request)
                 if is_poll
-                else _unary(stub.FollowLogs, request, max_wait_s)
+                else _send(owner.follow_logs, request, max_wait_s)
             ),
             max_wait_s,
         )
@@ -150,25 +151,27 @@ class CoordinatorClient:
         """Returns end offsets that are no lower than any acknowledged one, and -1 for an unknown log."""
         request = pb.SyncLogsRequest(shard=self._shard, keys=keys, mirrored=mirrored, paced=paced)
         wait_s = _MIRROR_WAIT_S if mirrored else 0
-        response = await self._call(lambda stub: _unary(stub.SyncLogs, request), wait_s)
+        response = await self._call(lambda owner: _send(owner.sync_logs, request), wait_s)
         return list(response.end_offsets)
 
-    async def _poll(self, stub: Any, request: pb.FollowLogsRequest) -> Any:
+    async def _poll(
+        self, owner: CoordinatorServiceClient, request: pb.FollowLogsRequest
+    ) -> pb.FollowLogsResponse:
         """Sends a request on a stream, and as a call of its own if that gives no response."""
         wait_s = request.max_wait_ms / 1000
-        polled = await call_on_stream(
-            stub.PollLogs, pb.PollLogsRequest(request=request), deadline_s=_DEADLINE_S + wait_s
+        polled = await owner.poll_logs.send(
+            pb.PollLogsRequest(request=request), _DEADLINE_S + wait_s
         )
         if polled is not None:
             return polled.response
-        return await _unary(stub.FollowLogs, request, wait_s)
+        return await _send(owner.follow_logs, request, wait_s)
 
-    async def _call(
-        self, send: Callable[[BatchCoordinatorServiceStub], Awaitable[Any]], wait_s: float = 0
-    ) -> Any:
+    async def _call[Response](
+        self, send: Callable[[CoordinatorServiceClient], Awaitable[Response]], wait_s: float = 0
+    ) -> Response:
         timer = asyncio.get_running_loop().call_later(wait_s + _OVERDUE_S, self._note_overdue, send)
         try:
-            return await send(await self._stub())
+            return await send(await self._current_owner())
         except (NotLeaderError, UnavailableError, DeadlineExceededError) as error:
             self._is_current, self._failed_s = False, time.monotonic()
             raise UnavailableError(f"the batch coordinator is unavailable: {error}") from error
@@ -187,11 +190,11 @@ class CoordinatorClient:
                 await self._connect()
             await asyncio.sleep(_LOOKUP_PAUSE_S)
 
-    async def _stub(self) -> BatchCoordinatorServiceStub:
+    async def _current_owner(self) -> CoordinatorServiceClient:
         if not self._is_current:
             await self._lookups.answer(None)
         assert self._owner is not None
-        return self._owner[1]
+        return self._owner
 
     async def _look_up(self, callers: Sequence[None]) -> Sequence[None]:
         """Finds the shard's owner and connects.
@@ -213,10 +216,12 @@ class CoordinatorClient:
         if address != self._address:
             previous = self._owner
             channel = connect(address, settings=self._settings, identity=self._identity)
-            self._address, self._owner = address, (channel, BatchCoordinatorServiceStub(channel))
+            self._address, self._owner = address, CoordinatorServiceClient(channel)
             if previous is not None:
-                await previous[0].close()
+                await previous.channel.close()
 
 
-def _unary(method: Any, request: Any, wait_s: float = 0) -> Awaitable[Any]:
-    return call_unary(method, request, deadline_s=_DEADLINE_S + wait_s, retry=False)
+def _send[Request, Response](
+    call: Unary[..., Request, Response], request: Request, wait_s: float = 0
+) -> Awaitable[Response]:
+    return call.within(_DEADLINE_S + wait_s).send(request)

@@ -6,10 +6,10 @@ from typing import Final
 
 from aquifer_core.journal.store import JournalStore
 from aquifer_rpc.channel import connect
-from aquifer_rpc.client.readiness import is_ready
 from aquifer_rpc.settings import GrpcClientSettings
 
 from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_client.services.health import HealthClient
 
 
 class ShardClients(AbstractAsyncContextManager["ShardClients"]):
@@ -39,7 +39,7 @@ class ShardClients(AbstractAsyncContextManager["ShardClients"]):
         """
         settings = self._settings.model_copy(update={"private_connection": True})
         async with self._context.run(connect, address, settings=settings) as channel:
-            await is_ready(channel, deadline_s)
+            await HealthClient(channel, deadline_s=deadline_s).is_serving()
 
     def of(self, shard: int) -> CoordinatorClient:
         """Returns the client of a shard. It connects on its first call."""

@@ -5,7 +5,6 @@ from contextlib import aclosing
 from typing import Final
 
 from aquifer.metadata.v1 import journal_service_pb2 as pb
-from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.packed_checkpoint import pack_checkpoint
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
@@ -20,7 +19,6 @@ from aquifer_core.journal.store import (
     StoredLog,
 )
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.convert.journal import (
     chunk_from_pb,
     lease_to_pb,
@@ -29,10 +27,11 @@ from aquifer_rpc.convert.journal import (
     shards_from_pb,
 )
 
+from aquifer_client.services.metadata import MetadataServiceClient
+
 _DEADLINE_S: Final = 5.0
 _CLAIM_DEADLINE_S: Final = LEASE_S / 2
 _BLOCKING_DEADLINE_S: Final = LEASE_S / 3
-_CLAIM_METHOD: Final = "/aquifer.metadata.v1.JournalService/ClaimShards"
 _BULK_DEADLINE_S: Final = 60.0
 
 
@@ -40,13 +39,10 @@ class GrpcJournalStore:
     """Implements `JournalStore`."""
 
     def __init__(self, channel: Channel) -> None:
-        self._channel = channel
-        self._stub = JournalServiceStub(channel)
+        self._metadata = MetadataServiceClient(channel)
 
     async def describe(self) -> Shards:
-        request = pb.DescribeShardsRequest()
-        response = await call_unary(self._stub.DescribeShards, request, deadline_s=_DEADLINE_S)
-        return shards_from_pb(response.shards)
+        return await self._metadata.shards(_DEADLINE_S)
 
     async def claim(
         self,
@@ -57,7 +53,7 @@ class GrpcJournalStore:
         shards: ShardClaim | None = None,
     ) -> Shards:
         request = _claim_request(owner, address, problem, impediment, shards)
-        response = await call_unary(self._stub.ClaimShards, request, deadline_s=_CLAIM_DEADLINE_S)
+        response = await self._metadata.claim_shards.within(_CLAIM_DEADLINE_S).send(request)
         return shards_from_pb(response.shards)
 
     def claim_blocking(
@@ -65,33 +61,33 @@ class GrpcJournalStore:
     ) -> None:
         """As `claim`, for a thread that must not depend on the event loop."""
         request = _claim_request(owner, address, problem, impediment, shards)
-        self._channel.call_blocking(
-            _CLAIM_METHOD, request.SerializeToString(), _BLOCKING_DEADLINE_S
+        path = self._metadata.claim_shards.method.path
+        self._metadata.channel.call_blocking(
+            path, request.SerializeToString(), _BLOCKING_DEADLINE_S
         )
 
     async def release(self, lease: Lease) -> None:
-        request = pb.ReleaseShardRequest(lease=lease_to_pb(lease))
-        await call_unary(self._stub.ReleaseShard, request, deadline_s=_CLAIM_DEADLINE_S)
+        await self._metadata.release_shard.within(_CLAIM_DEADLINE_S)(lease=lease_to_pb(lease))
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> bool:
         held = lease_to_pb(lease)
         head = pb.JournalHead(sequence=previous.sequence, hash=previous.hash)
         if added is None:
-            check = pb.SyncJournalHeadRequest(lease=held, head=head)
-            checked = await call_unary(self._stub.SyncJournalHead, check, deadline_s=_DEADLINE_S)
+            checked = await self._metadata.sync_journal_head.within(_DEADLINE_S)(
+                lease=held, head=head
+            )
             return checked.is_protected
-        request = pb.AppendRoundRequest(lease=held, previous=head, round=added.data)
-        stored = await call_unary(self._stub.AppendRound, request, deadline_s=_DEADLINE_S)
+        stored = await self._metadata.append_round.within(_DEADLINE_S)(
+            lease=held, previous=head, round=added.data
+        )
         return stored.is_protected
 
     async def require_round(self, shard: int, sequence: int) -> None:
-        request = pb.RequireRoundRequest(shard=shard, sequence=sequence)
-        await call_unary(self._stub.RequireRound, request, deadline_s=_DEADLINE_S, retry=False)
+        await self._metadata.require_round.within(_DEADLINE_S)(shard=shard, sequence=sequence)
 
     async def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round]:
-        request = pb.ListRoundsRequest(shard=shard, after=after)
-        responses = call_stream(self._stub.ListRounds, request, deadline_s=_BULK_DEADLINE_S)
-        async with aclosing(responses):
+        listing = self._metadata.list_rounds.within(_BULK_DEADLINE_S)
+        async with listing.open(shard=shard, after=after) as responses:
             async for response in responses:
                 for decoded in decode_rounds(response.round):
                     yield decoded
@@ -108,10 +104,9 @@ class GrpcJournalStore:
         return [log.key for log in await self._list_logs(request)]
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
-        request = pb.GetChunksRequest(
+        response = await self._metadata.get_chunks.within(_DEADLINE_S)(
             offsets=(pb.LogOffset(key=key, offset=offset) for key, offset in offsets.items())
         )
-        response = await call_unary(self._stub.GetChunks, request, deadline_s=_DEADLINE_S)
         return [chunk_from_pb(chunk) for chunk in response.chunks]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
@@ -129,20 +124,17 @@ class GrpcJournalStore:
                 yield part
 
         async with aclosing(parts()) as messages:
-            await call_upload(self._stub.PutCheckpoint, messages, deadline_s=_BULK_DEADLINE_S)
+            await self._metadata.put_checkpoint.within(_BULK_DEADLINE_S).send(messages)
 
     async def epoch_use(self, shard: int | None = None) -> EpochUse | None:
-        request = pb.DescribeEpochUseRequest(shard=shard)
-        response = await call_unary(self._stub.DescribeEpochUse, request)
+        response = await self._metadata.describe_epoch_use(shard=shard)
         if not response.cluster_id:
             return None
         used = frozenset((span.first, span.last) for span in response.used)
         return EpochUse(cluster_id=response.cluster_id, floor=response.floor, used=used)
 
     async def _list_logs(self, request: pb.ListCoordinatedLogsRequest) -> list[StoredLog]:
-        responses = call_stream(
-            self._stub.ListCoordinatedLogs, request, deadline_s=_BULK_DEADLINE_S
-        )
+        responses = self._metadata.list_coordinated_logs.within(_BULK_DEADLINE_S).send(request)
         async with aclosing(responses):
             return logs_from_pb([log async for page in responses for log in page.logs])
 

@@ -16,8 +16,6 @@ from typing import Final, Self
 
 import structlog
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
-from aquifer.metadata.v1.metadata_topic_service_pb2 import ActivateMetadataTopicRequest
-from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.concurrency.fan_out import gather_all
@@ -30,11 +28,11 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.java_hash import metadata_partition
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import RemoteLogSegmentMetadata
-from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.channel import Channel
 from aquifer_rpc.process.supervised import SupervisedLoop
 from google.protobuf.message import DecodeError
-from grpc.aio import Channel
 
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_client.topic_metadata.cache_file import CacheFile
 from aquifer_client.topic_metadata.codec import encode
 from aquifer_client.topic_metadata.config import TopicManagerConfig
@@ -88,7 +86,7 @@ class CommandLog:
         self.records_read = 0
         self._config = config
         self.state = state
-        self._service = MetadataTopicServiceStub(channel)
+        self._service = MetadataServiceClient(channel)
         self._kafka = KafkaLog(channel, config)
         self._cache = CacheFile(config.cache_file)
         self._behind: set[int] = set()
@@ -221,8 +219,7 @@ class CommandLog:
         every_source = range(len(topic.partitions))
         if state_of(topic) is TopicState.NEW:
             await gather_all(self._initialize(topic, source) for source in every_source)
-            request = ActivateMetadataTopicRequest(topic_id=str(topic.topic_id))
-            await call_unary(self._service.ActivateMetadataTopic, request)
+            await self._service.activate_metadata_topic(topic_id=str(topic.topic_id))
             await self._kafka.refresh()
         elif state_of(topic) is self.state:
             sources = self._behind.intersection(every_source) | {

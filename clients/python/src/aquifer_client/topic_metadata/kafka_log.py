@@ -12,16 +12,13 @@ from functools import partial
 from typing import Final
 from uuid import UUID
 
-from aquifer.metadata.v1.metadata_topic_service_pb2 import DescribeMetadataTopicRequest
-from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
 from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_core.runtime.gathered import RequestBatcher
-from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.channel import Channel
 from aquifer_rpc.convert.cluster import broker_from_pb, topic_from_pb
 from aquifer_rpc.telemetry import semconv
-from grpc.aio import Channel
 from kio.schema.errors import ErrorCode
 from opentelemetry import trace
 
@@ -30,6 +27,7 @@ from aquifer_client.kafka.brokers import Address, UnreadableError, UnsupportedEr
 from aquifer_client.kafka.connection import CONNECTION_ERRORS, ConnectionPool
 from aquifer_client.kafka.reads import LATEST, KafkaPartition
 from aquifer_client.kafka_security import security_arguments
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.errors import not_ready
 
@@ -56,7 +54,7 @@ class KafkaLog:
 
     def __init__(self, channel: Channel, config: TopicManagerConfig) -> None:
         self.topic: TopicInfo | None = None
-        self._service = MetadataTopicServiceStub(channel)
+        self._service = MetadataServiceClient(channel)
         self._config = config
         self._brokers: dict[int, BrokerInfo] = {}
         self._refreshing = asyncio.Lock()
@@ -69,9 +67,7 @@ class KafkaLog:
         async with self._refreshing:
             if if_unknown and self.topic is not None:
                 return
-            response = await call_unary(
-                self._service.DescribeMetadataTopic, DescribeMetadataTopicRequest()
-            )
+            response = await self._service.describe_metadata_topic()
             self.topic = topic_from_pb(response.topic) if response.HasField("topic") else None
             self._brokers = {
                 broker.broker_id: broker_from_pb(broker) for broker in response.brokers

@@ -8,7 +8,6 @@ from typing import Final
 
 from aquifer.metadata.v1 import metadata_topic_record_pb2 as pb
 from aquifer.metadata.v1.metadata_topic_service_pb2 import GetPartitionDeletionRequest
-from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummary
 from aquifer_core.capabilities.segment_run import SegmentRun
@@ -36,11 +35,11 @@ from aquifer_core.segment import (
     RemotePartitionDeleteMetadata,
 )
 from aquifer_rpc import convert
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.request_context import sampled_trace_id
 
 from aquifer_client.connected import Connection
 from aquifer_client.metadata import GrpcRemoteLogMetadataManager
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_client.topic_metadata.command_log import CommandLog
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.partition_view import PartitionView, decode_segment
@@ -82,7 +81,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         config = TopicManagerConfig.parse(configs)
         channel = self._connection.open(config.service)
         self._running.push_async_callback(self._connection.close)
-        self._control = MetadataTopicServiceStub(channel)
+        self._control = MetadataServiceClient(channel)
         await self._service.configure(config.service)
         self._running.push_async_callback(self._service.close)
         self._opened = await self._running.enter_async_context(CommandLog(channel, config))
@@ -300,7 +299,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
 
     async def _copy_deletion(self, tip: TopicIdPartition) -> None:
         request = GetPartitionDeletionRequest(topic_id_partition=convert.tip_to_pb(tip))
-        actual = await call_unary(self._control.GetPartitionDeletion, request)
+        actual = await self._control.get_partition_deletion.send(request)
         state = convert.partition_delete_state_from_pb(actual.state) if actual.state else None
         if state is not await self._log.read(tip, lambda view: view.delete_state):
             command = pb.MetadataCommand(

@@ -3,15 +3,14 @@
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
-from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
+from aquifer_client.services.manager import ManagerServiceClient
 from aquifer_rpc.channel import Channel, connect
-from aquifer_rpc.client.calls import call_stream
 from rich.table import Table
 
 from aquifer_standalone.stack import Stack
@@ -84,7 +83,7 @@ class ManagerTierWatch(TierWatch):
 
     def __init__(self, stack: Stack, topic: str, partitions: int, channel: Channel) -> None:
         super().__init__(stack, topic, partitions)
-        self._manager = RemoteLogManagerServiceStub(channel)
+        self._manager = ManagerServiceClient(channel, deadline_s=_CALL_S)
 
     @classmethod
     @asynccontextmanager
@@ -101,10 +100,7 @@ class ManagerTierWatch(TierWatch):
         return sorted(tiers, key=lambda tier: tier.partition)
 
     async def _states(self) -> list[pb.PartitionState]:
-        request = pb.ListPartitionsRequest(topic=self._topic)
-        call = call_stream(self._manager.ListPartitions, request, deadline_s=_CALL_S)
-        async with aclosing(call) as pages:
-            return [state async for page in pages for state in page.partitions]
+        return [state async for state in self._manager.partition_states(self._topic)]
 
     def _tiers(
         self, state: pb.PartitionState, stored: dict[int, tuple[int, int]]

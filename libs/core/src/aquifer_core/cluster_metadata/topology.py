@@ -1,9 +1,9 @@
 """Cluster values shared by the broker node and the metadata service.
 
-Internal: applications use the values of `aquifer_client`.
+`aquifer_client` publishes `BrokerInfo`, `Endpoint` and `NewTopic`, so their released fields must
+stay, and a new one needs a default. It has views of the others, which may change.
 
-They are separate so that a field for brokers does not change the public API. The service validates
-requests itself, because a broker must accept whatever a newer service sends.
+The service validates requests itself, because a broker must accept whatever a newer service sends.
 """
 
 import re

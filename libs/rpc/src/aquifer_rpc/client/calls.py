@@ -1,7 +1,6 @@
 """Client calls with deadlines, retries, tracing, request ids and domain errors."""
 
 import asyncio
-import copy
 from collections.abc import AsyncGenerator, AsyncIterable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, cast
@@ -15,7 +14,6 @@ from aquifer_core.errors import DeadlineExceededError
 
 from aquifer_rpc.auth.tokens import GivenToken, TokenFile
 from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions
-from aquifer_rpc.client.call_limit import CallLimit
 from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.endpoints import Endpoint
 from aquifer_rpc.client.membership import Membership
@@ -130,14 +128,6 @@ def with_token[M](method: M, token: str) -> M:
     return cast(M, replace(_ours(method), token=GivenToken(token)))
 
 
-def limited[S](stub: S, limit: CallLimit) -> S:
-    """Returns a copy of a stub whose unary calls wait for their turn."""
-    bounded = copy.copy(stub)
-    for name, method in vars(stub).items():
-        setattr(bounded, name, replace(_ours(method), limit=limit))
-    return bounded
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Method:
     """A stub method on a `Channel`, wrapping one gRPC callable per endpoint.
@@ -159,7 +149,6 @@ class Method:
     request_streaming: bool
     response_streaming: bool
     membership: Membership
-    limit: CallLimit | None = None
 
     def __call__(self, request: Any, *, timeout: float | None = None) -> Any:
         """Dispatches by RPC type; `timeout` is the deadline in seconds."""
@@ -172,14 +161,6 @@ class Method:
         )
 
     async def unary(
-        self, request: Any, deadline_s: float | None, retry: bool, affinity: bytes | None
-    ) -> Any:
-        if self.limit is None:
-            return await self._unary(request, deadline_s, retry, affinity)
-        async with self.limit:
-            return await self._unary(request, deadline_s, retry, affinity)
-
-    async def _unary(
         self, request: Any, deadline_s: float | None, retry: bool, affinity: bytes | None
     ) -> Any:
         with CallRecord(self.name) as record:

@@ -2,18 +2,15 @@
 
 import asyncio
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
-from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_client.services.health import HealthClient
+from aquifer_client.services.storage import StorageServiceClient
 from aquifer_core.errors import AquiferError
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.client.readiness import dependency_trouble
 from aquifer_rpc.dependency_health import OBJECT_STORE
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.request_context import untraced
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 _INTERVAL_S: Final = 2.0
 _START_S: Final = 4.0
@@ -26,7 +23,8 @@ class StorageProbe:
     def __init__(self, storage: Channel) -> None:
         self.problem = ""
         self.loop = SupervisedLoop("coordinator storage probe", self._check, interval_s=_INTERVAL_S)
-        self._storage = storage
+        self._storage = StorageServiceClient(storage, deadline_s=_INTERVAL_S)
+        self._health = HealthClient(storage, deadline_s=_INTERVAL_S)
 
     async def await_start(self) -> None:
         """Waits a few seconds at most for a storage service that is starting too."""
@@ -46,15 +44,10 @@ class StorageProbe:
         self.problem = cause and f"it cannot use the storage service: {cause}"
 
     async def _cause(self) -> str:
-        health: Any = health_pb2_grpc.HealthStub(self._storage)
-        state = await call_unary(
-            health.Check, health_pb2.HealthCheckRequest(), deadline_s=_INTERVAL_S
-        )
-        if state.status != state.SERVING:
+        if not await self._health.is_serving(retry=True):
             with suppress(AquiferError):  # This call only adds the reason.
-                if trouble := await dependency_trouble(self._storage, OBJECT_STORE, _INTERVAL_S):
+                if trouble := await self._health.dependency_trouble(OBJECT_STORE):
                     return f"the object store {trouble}"
             return "it is not serving"
-        method = RemoteStorageServiceStub(self._storage).GetCapabilities
-        capabilities = await call_unary(method, GetCapabilitiesRequest(), deadline_s=_INTERVAL_S)
+        capabilities = await self._storage.get_capabilities()
         return "it is read-only" if capabilities.read_only else capabilities.store_mismatch

@@ -7,15 +7,14 @@ from contextlib import aclosing
 from typing import Final
 
 from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets
-from aquifer.metadata.v1.audit_service_pb2 import ListChangedTopicsRequest, StoredOffsets
-from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
+from aquifer.metadata.v1.audit_service_pb2 import StoredOffsets
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
     Broker,
     ClusterSnapshot,
     Topic,
     WatchClusterMetadataResponse,
 )
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.config.withholding import withheld_findings
 from aquifer_core.errors import UnavailableError
@@ -26,8 +25,6 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_rpc.audit_evidence import default_findings
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.convert.cluster import default_from_pb
 
 from aquifer_manager.adapters.audit_survey import Surveyor
@@ -113,8 +110,7 @@ class AuditFollower:
 
     def __init__(self, surveyor: Surveyor, metadata: Channel, clock: Clock) -> None:
         self._surveyor = surveyor
-        self._audit = AuditServiceStub(metadata)
-        self._cluster = ClusterMetadataServiceStub(metadata)
+        self._metadata = MetadataServiceClient(metadata)
         self._clock = clock
         self._copy = _Copy()
         self._sweep_due_s = 0.0
@@ -184,8 +180,7 @@ class AuditFollower:
 
     async def _note_changes(self) -> int:
         """Notes the topics that have changed in the database, and returns the version of the cluster metadata."""
-        request = ListChangedTopicsRequest(cursor=self._copy.cursor)
-        changes = await call_unary(self._audit.ListChangedTopics, request)
+        changes = await self._metadata.list_changed_topics(cursor=self._copy.cursor)
         if not changes.is_complete:
             self._copy = _Copy()
         self._copy.cursor = changes.cursor
@@ -196,12 +191,8 @@ class AuditFollower:
     async def _follow_cluster(self, version: int) -> None:
         if self._copy.version >= version:
             return
-        parts = call_stream(
-            self._cluster.WatchClusterMetadata,
-            watch_request(self._copy.version),
-            deadline_s=_WATCH_DEADLINE_S,
-        )
-        async with aclosing(whole_changes(parts)) as changes:
+        changes = self._metadata.cluster_changes(self._copy.version, deadline_s=_WATCH_DEADLINE_S)
+        async with aclosing(changes):
             async for change in changes:
                 self._copy.apply(change)
                 if change.version >= version:

@@ -2,23 +2,17 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import aclosing
 from dataclasses import replace
 from typing import Final
 
 from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets, ListLedOffsetsRequest
-from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer.metadata.v1.audit_service_pb2 import ListStoredOffsetsRequest, StoredOffsets
-from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
-    Broker,
-    ClusterSnapshot,
-    WatchClusterMetadataResponse,
-)
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import Broker, ClusterSnapshot
+from aquifer_client.services.broker_log import BrokerLogClient
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
-from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.errors import AquiferError
 from aquifer_core.health.audit import OffsetEvidence
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -26,8 +20,6 @@ from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.audit_evidence import default_findings, evidence_from_pb, gaps_by_partition
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream
-from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.convert.cluster import default_from_pb
 from aquifer_rpc.convert.health import finding_from_pb
 
@@ -55,7 +47,7 @@ class Surveyor:
         `storage` tells whether this is a rehearsal.
         """
         self.bounds: Final = BoundsAudit(channel, storage)
-        self._channel = channel
+        self._service = MetadataServiceClient(channel)
         self._metadata = metadata
         self._connect_broker = connect_broker
 
@@ -67,7 +59,7 @@ class Surveyor:
     async def survey(self, name: str) -> Survey:
         """Gathers the evidence for one topic, or for all topics if the name is empty."""
         known = await self.bounds.known(name)
-        cluster = await self._cluster()
+        cluster = await self._service.snapshot_message()
         topics = [topic for topic in cluster.snapshot.topics if name in ("", topic.name)]
         defaults = list(map(default_from_pb, cluster.snapshot.defaults))
         findings = [] if name else list(default_findings(defaults, topics))
@@ -125,25 +117,14 @@ class Surveyor:
                     await asyncio.sleep(0)
         return Survey(evidence, await self.bounds.check(name, known, cluster, led, stored))
 
-    async def _cluster(self) -> WatchClusterMetadataResponse:
-        parts = call_stream(
-            ClusterMetadataServiceStub(self._channel).WatchClusterMetadata, watch_request()
-        )
-        async with aclosing(whole_changes(parts)) as changes:
-            async for change in changes:
-                return change
-        raise UnavailableError("the watch ended before the snapshot")
-
     async def _ask(
         self, broker: Broker, request: ListLedOffsetsRequest, led: dict[_Key, LedOffsets]
     ) -> list[Finding]:
         name, findings = f"broker {broker.broker_id}", list[Finding]()
         try:
             async with self._connect_broker(broker.broker_log_address) as channel:
-                method = BrokerLogServiceStub(channel).ListLedOffsets
-                async for page in call_stream(
-                    method, request, deadline_s=_BROKER_DEADLINE_S, retry=False
-                ):
+                logs = BrokerLogClient(channel, deadline_s=_BROKER_DEADLINE_S)
+                async for page in logs.list_led_offsets.retrying(False).send(request):
                     led.update(
                         {
                             (offsets.topic_id, offsets.partition): offsets
@@ -162,14 +143,11 @@ class Surveyor:
 
     async def stored(self, name: str, topic_ids: Sequence[str] = ()) -> dict[_Key, StoredOffsets]:
         """Reads the stored offsets of one topic, of those in `topic_ids`, or of all."""
-        method = AuditServiceStub(self._channel).ListStoredOffsets
+        listing = self._service.list_stored_offsets.within(_LISTING_DEADLINE_S)
+        request = ListStoredOffsetsRequest(topic=name, topic_ids=topic_ids)
         return {
             (offsets.topic_id_partition.topic_id, offsets.topic_id_partition.partition): offsets
-            async for page in call_stream(
-                method,
-                ListStoredOffsetsRequest(topic=name, topic_ids=topic_ids),
-                deadline_s=_LISTING_DEADLINE_S,
-            )
+            async for page in listing.send(request)
             for offsets in page.partitions
         }
 

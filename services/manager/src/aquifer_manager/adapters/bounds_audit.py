@@ -6,10 +6,9 @@ from typing import Final
 
 from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets
 from aquifer.metadata.v1 import audit_service_pb2 as pb
-from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot, Topic
-from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
+from aquifer_client.services.storage import StorageServiceClient
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.config.topic import UNCLEAN_ELECTION, is_true
@@ -18,9 +17,8 @@ from aquifer_core.health.bounds import KnownBounds, SeenBounds, compared
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert.health import gap_from_pb
-from aquifer_rpc.known_bounds import BOUNDS_PER_MESSAGE, bounds_from_pb, bounds_to_pb
+from aquifer_rpc.convert.known_bounds import BOUNDS_PER_MESSAGE, bounds_from_pb, bounds_to_pb
 
 _LISTING_DEADLINE_S: Final = 60.0
 _STORAGE_DEADLINE_S: Final = 2.0
@@ -38,7 +36,7 @@ class BoundsAudit:
     """
 
     def __init__(self, metadata: Channel, storage: Channel | None = None) -> None:
-        self._stub = AuditServiceStub(metadata)
+        self._metadata = MetadataServiceClient(metadata)
         self._storage = storage
         self._is_rehearsal = False
 
@@ -48,7 +46,7 @@ class BoundsAudit:
         Read them before the cluster metadata and the leaders, so that no end is compared with a later one.
         """
         request = pb.ListKnownBoundsRequest(topic=topic, topic_ids=topic_ids)
-        pages = call_stream(self._stub.ListKnownBounds, request, deadline_s=_LISTING_DEADLINE_S)
+        pages = self._metadata.list_known_bounds.within(_LISTING_DEADLINE_S).send(request)
         return {
             (bounds.topic_id, bounds.partition): (bounds.version, bounds_from_pb(bounds))
             async for page in pages
@@ -85,10 +83,10 @@ class BoundsAudit:
             if not count % 500:
                 await asyncio.sleep(0)
         for start in range(0, len(changed), BOUNDS_PER_MESSAGE):
-            request = pb.RecordKnownBoundsRequest(
+            response = await self._metadata.record_known_bounds(
                 bounds=changed[start : start + BOUNDS_PER_MESSAGE]
             )
-            for recorded in (await call_unary(self._stub.RecordKnownBounds, request)).with_losses:
+            for recorded in response.with_losses:
                 lossy[recorded.topic_id, recorded.partition] = bounds_from_pb(recorded)
         if not lossy or await self._is_rehearsal_now():
             return []
@@ -105,11 +103,9 @@ class BoundsAudit:
         running cluster's brokers have.
         """
         if self._storage is not None:
-            method = RemoteStorageServiceStub(self._storage).GetCapabilities
+            storage = StorageServiceClient(self._storage, deadline_s=_STORAGE_DEADLINE_S)
             try:
-                reported = await call_unary(
-                    method, GetCapabilitiesRequest(), deadline_s=_STORAGE_DEADLINE_S, retry=False
-                )
+                reported = await storage.get_capabilities.retrying(False)()
             except AquiferError:
                 return self._is_rehearsal
             self._is_rehearsal = reported.read_only

@@ -7,7 +7,7 @@ from contextlib import aclosing, contextmanager
 from typing import Final
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
-from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
+from aquifer_client.services.broker_log import BrokerLogClient
 from aquifer_core.bounds.services import MANAGED_PARTITIONS
 from aquifer_core.cluster_metadata.wal import WalReport
 from aquifer_core.errors import DeadlineExceededError, ErrorReason, InternalError, UnavailableError
@@ -16,7 +16,6 @@ from aquifer_core.remote_log.local_log import LogChanges, LogDescription, LogQue
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel, check_credentials, connect
-from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.convert import wal as wal_convert
@@ -51,7 +50,7 @@ class GrpcBrokerLogs:
         self._lineages = _new_lineages() if lineages is None else lineages
         self._incarnation_check = incarnation_check
         self.channel = channel
-        self._stub = BrokerLogServiceStub(channel)
+        self._broker = BrokerLogClient(channel)
         self._call_timeout_s = call_timeout_s
         self._copy_timeout_s = copy_timeout_s
         self._copy_stall_timeout_s = copy_stall_timeout_s
@@ -68,9 +67,7 @@ class GrpcBrokerLogs:
         )
         check_incarnation = self._incarnation_check()
         with self._unresponsive.watched():
-            answer = await call_unary(
-                self._stub.DescribeLogs, request, deadline_s=self._call_timeout_s
-            )
+            answer = await self._broker.describe_logs.within(self._call_timeout_s).send(request)
         check_incarnation(answer.incarnation)
         if len(answer.logs) != len(queries):
             raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
@@ -83,9 +80,7 @@ class GrpcBrokerLogs:
     async def log_changes(self, cursor: str) -> LogChanges:
         request = pb.ListLogChangesRequest(cursor=cursor)
         with self._unresponsive.watched():
-            page = await call_unary(
-                self._stub.ListLogChanges, request, deadline_s=self._call_timeout_s
-            )
+            page = await self._broker.list_log_changes.within(self._call_timeout_s).send(request)
         return log_changes_from_pb(page)
 
     async def copy_segment(
@@ -105,9 +100,7 @@ class GrpcBrokerLogs:
             leader_epoch=leader_epoch, metadata=convert.segment_metadata_to_pb(metadata)
         )
         sent_bytes = -1
-        answers = call_stream(
-            self._stub.CopySegment, request, deadline_s=self._copy_timeout_s, retry=False
-        )
+        answers = self._broker.copy_segment.within(self._copy_timeout_s).send(request)
         try:
             async with asyncio.timeout(self._copy_stall_timeout_s) as stall, aclosing(answers):
                 async for answer in answers:
@@ -136,7 +129,7 @@ class GrpcBrokerLogs:
         highest_remote_offset: int | None = None,
         latest_epoch: int | None = None,
     ) -> int:
-        request = pb.UpdateRemoteLogOffsetsRequest(
+        answer = await self._broker.update_remote_log_offsets.within(self._call_timeout_s)(
             topic_id_partition=convert.tip_to_pb(topic_id_partition),
             leader_epoch=leader_epoch,
             log_start_offset=log_start_offset,
@@ -144,25 +137,21 @@ class GrpcBrokerLogs:
             latest_epoch=latest_epoch,
             declares_log_starts=True,
         )
-        answer = await call_unary(
-            self._stub.UpdateRemoteLogOffsets, request, deadline_s=self._call_timeout_s
-        )
         return answer.log_start_offset
 
     async def roll_segment(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> int:
-        request = pb.RollSegmentRequest(
+        answer = await self._broker.roll_segment.within(self._call_timeout_s)(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), leader_epoch=leader_epoch
         )
-        answer = await call_unary(self._stub.RollSegment, request, deadline_s=self._call_timeout_s)
         return answer.active_base_offset
 
     async def wal_reports(
         self, partitions: Sequence[TopicIdPartition]
     ) -> AsyncGenerator[WalReport]:
         """Yields the WAL references of the partitions that the broker can report on."""
-        request = pb.ReportWalReferencesRequest(partitions=map(convert.tip_to_pb, partitions))
-        responses = call_stream(self._stub.ReportWalReferences, request)
-        async with aclosing(responses):
+        async with self._broker.report_wal_references.open(
+            partitions=map(convert.tip_to_pb, partitions)
+        ) as responses:
             async for response in responses:
                 yield wal_convert.report_from_pb(response.report)
 

@@ -1,11 +1,10 @@
 """Asks the metadata service which deleted records the trash still owes, and which a restore is waiting for."""
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
-from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 
 from aquifer_manager.domain.partitions.registry import Registry
@@ -16,17 +15,17 @@ async def find_kept_start(
     channel: Channel, partition: TopicIdPartition, log_start_offset: int
 ) -> int:
     """Implements `FindKeptStart`."""
-    request = pb.GetKeptStartRequest(
+    response = await MetadataServiceClient(channel).get_kept_start(
         partition=tip_to_pb(partition), log_start_offset=log_start_offset
     )
-    return (await call_unary(TrashServiceStub(channel).GetKeptStart, request)).kept_start_offset
+    return response.kept_start_offset
 
 
 class AwaitedRolls:
     """Closes the active segments that have deleted records for which a restore is waiting, so that they are tiered."""
 
     def __init__(self, channel: Channel, registry: Registry, brokers: BrokerConnections) -> None:
-        self._stub = TrashServiceStub(channel)
+        self._metadata = MetadataServiceClient(channel)
         self._registry = registry
         self._brokers = brokers
         self._rolled: set[tuple[TopicIdPartition, int, int]] = set()
@@ -35,9 +34,7 @@ class AwaitedRolls:
         """Rolls each such segment once in a leader epoch."""
         awaited = {
             (leader.topic_id_partition, leader.leader_epoch, start.log_start_offset): leader.address
-            async for page in call_stream(
-                self._stub.ListTrashRequests, pb.ListTrashRequestsRequest()
-            )
+            async for page in self._metadata.list_trash_requests.send(pb.ListTrashRequestsRequest())
             for request in page.requests
             for start in request.restore.starts
             if max(start.tiered_offset, start.kept_start_offset) < start.log_start_offset

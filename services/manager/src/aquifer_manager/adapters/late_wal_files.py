@@ -4,13 +4,11 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
-from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
-from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer_client.rebuild.late_files import is_late
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream
 
 from aquifer_manager.domain.wal_epochs import ListedFiles
 
@@ -19,7 +17,7 @@ class LateWalFiles:
     """Takes the late files out of the listings of `EpochCollector`, and reports them."""
 
     def __init__(self, metadata: Channel, files_of: Callable[[str], ListedFiles]) -> None:
-        self._stub = ClusterRecoveryServiceStub(metadata)
+        self._metadata = MetadataServiceClient(metadata)
         self._files_of = files_of
         self._findings: list[Finding] = []
 
@@ -32,8 +30,7 @@ class LateWalFiles:
         return self._findings
 
     async def _without_late(self, store: ListedFiles) -> AsyncGenerator[WalFile]:
-        pages = call_stream(self._stub.ListReadWalFiles, pb.ListReadWalFilesRequest())
-        rebuilds = [page async for page in pages]
+        rebuilds = await self._metadata.list_read_wal_files()
         count, example = 0, None
         async with aclosing(store.stream()) as files:
             async for file in files:

@@ -9,25 +9,16 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 import structlog
-from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
-from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
-from aquifer.metadata.v1.remote_store_service_pb2 import (
-    AdmitNewClusterRequest,
-    DescribeOwnerRequest,
-)
-from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
-from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
-from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_client.cluster_manifests import ExportedManifest, export_manifest
 from aquifer_client.journal.mirror import GrpcJournalMirror
+from aquifer_client.services.metadata import MetadataServiceClient
+from aquifer_client.services.storage import StorageServiceClient
 from aquifer_core.cluster_metadata.recovery import split_manifest
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary, call_upload
-from aquifer_rpc.cluster_manifests import ExportedManifest, export_manifest
 
 logger = structlog.get_logger(__name__)
 
@@ -57,11 +48,8 @@ class ManifestWriter:
     def __init__(
         self, metadata: Channel, storage: Channel, *, clock: Clock, interval_s: float
     ) -> None:
-        self._recovery = ClusterRecoveryServiceStub(metadata)
-        self._manifests = ClusterManifestServiceStub(storage)
-        self._store = RemoteStoreServiceStub(metadata)
-        self._metadata = metadata
-        self._storage = storage
+        self._metadata = MetadataServiceClient(metadata)
+        self._storage = StorageServiceClient(storage)
         self._clock = clock
         self._interval_s = interval_s
         self._due_s = 0.0
@@ -97,8 +85,7 @@ class ManifestWriter:
             AquiferError: A service is unavailable, or the database is older than the stored manifest.
         """
         now_s = self._clock.monotonic_s()
-        request = recovery_pb2.DescribeRecoveryRequest()
-        state = await call_unary(self._recovery.DescribeRecovery, request)
+        state = await self._metadata.describe_recovery()
         if state.manifest_sequence != self._last_export.sequence:
             self._last_export = _Export(state.manifest_sequence, now_s)
         self._cluster_id = state.cluster_id
@@ -115,8 +102,7 @@ class ManifestWriter:
         Raises:
             AquiferError: That is not certain.
         """
-        request = recovery_pb2.DescribeRecoveryRequest()
-        state = await call_unary(self._recovery.DescribeRecovery, request)
+        state = await self._metadata.describe_recovery()
         async with self._writing:
             before = self._confirmations
             await self._write(state.cluster_id, may_wait=False)
@@ -139,9 +125,7 @@ class ManifestWriter:
         With `may_wait`, it leaves that to a writer that is keeping up, and returns when to look
         again.
         """
-        listing = await call_unary(
-            self._manifests.ListManifests, manifest_pb2.ListManifestsRequest()
-        )
+        listing = await self._storage.list_manifests()
         if listing.read_only:
             return None  # a rehearsal: the newer manifests are those of the running cluster
         stored = max(
@@ -186,14 +170,13 @@ class ManifestWriter:
         self._cleanup_due_s = self._clock.monotonic_s() + _CLEANUP_INTERVAL_S
         (earlier_id, version), self._settled = self._settled, (cluster_id, settled_version)
         if earlier_id == cluster_id:
-            obsolete = manifest_pb2.DeleteHandOversRequest(
+            await self._storage.delete_hand_overs(
                 cluster_id=cluster_id, until_version=min(version, settled_version)
             )
-            await call_unary(self._manifests.DeleteHandOvers, obsolete)
 
     async def _put(self, cluster_id: str, exported: ExportedManifest) -> None:
         first, data = exported
-        mirror = GrpcJournalMirror(self._storage, cluster_id)
+        mirror = GrpcJournalMirror(self._storage.channel, cluster_id)
         await exported.await_mirror(mirror.objects, self._clock)
 
         async def parts() -> AsyncIterator[manifest_pb2.PutManifestRequest]:
@@ -202,15 +185,14 @@ class ManifestWriter:
                     cluster_id=cluster_id, sequence=first.sequence, size_bytes=len(data), data=part
                 )
 
-        await call_upload(self._manifests.PutManifest, parts())
+        await self._storage.put_manifest.send(parts())
         logger.debug("cluster_manifest_written", sequence=first.sequence, size_bytes=len(data))
 
     async def _admit(self, cluster_id: str, *, store_is_used: bool) -> None:
         """Admits a new cluster to the store on behalf of a storage service that has no metadata endpoint."""
-        if (await call_unary(self._store.DescribeOwner, DescribeOwnerRequest())).is_new:
-            storage = await call_unary(
-                RemoteStorageServiceStub(self._storage).GetCapabilities, GetCapabilitiesRequest()
-            )
+        if (await self._metadata.describe_owner()).is_new:
+            storage = await self._storage.get_capabilities()
             if not storage.verifies_store:
-                request = AdmitNewClusterRequest(cluster_id=cluster_id, store_is_used=store_is_used)
-                await call_unary(self._store.AdmitNewCluster, request)
+                await self._metadata.admit_new_cluster(
+                    cluster_id=cluster_id, store_is_used=store_is_used
+                )

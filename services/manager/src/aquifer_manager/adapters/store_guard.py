@@ -4,10 +4,9 @@ cannot detect it themselves.
 
 from contextlib import suppress
 
-from aquifer.metadata.v1.remote_store_service_pb2 import SampleSegmentsRequest
-from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
-from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
+from aquifer_client.services.storage import StorageServiceClient
 from aquifer_core.errors import (
     CorruptSegmentError,
     ErrorReason,
@@ -16,15 +15,14 @@ from aquifer_core.errors import (
 )
 from aquifer_core.text.escaping import shell_word
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
 
 
 class StoreGuard:
     """Samples the store whenever storage reports another location."""
 
     def __init__(self, metadata: Channel, storage: Channel) -> None:
-        self._metadata = RemoteStoreServiceStub(metadata)
-        self._storage = RemoteStorageServiceStub(storage)
+        self._metadata = MetadataServiceClient(metadata)
+        self._storage = StorageServiceClient(storage)
         self._storage_verifies = False
         self._verified_location: str | None = None
 
@@ -37,7 +35,7 @@ class StoreGuard:
         """
         if self._storage_verifies:
             return
-        store = await call_unary(self._storage.GetCapabilities, pb.GetCapabilitiesRequest())
+        store = await self._storage.get_capabilities()
         self._storage_verifies = store.verifies_store
         if store.verifies_store or store.location == self._verified_location:
             return
@@ -52,12 +50,12 @@ class StoreGuard:
         self._verified_location = store.location
 
     async def _matches_metadata(self) -> bool:
-        sample = await call_unary(self._metadata.SampleSegments, SampleSegmentsRequest())
+        sample = await self._metadata.sample_segments()
         for segment in sample.segments:
             request = pb.DescribeSegmentRequest(metadata=segment)
             try:
                 with suppress(CorruptSegmentError):  # corrupt, but present
-                    await call_unary(self._storage.DescribeSegment, request)
+                    await self._storage.describe_segment.send(request)
             except RemoteResourceNotFoundError:
                 continue
             return True

@@ -17,6 +17,10 @@ from aquifer.manager.v1.wal_manager_service_pb2_grpc import add_WalManagerServic
 from aquifer_client import RemoteRoleConfig
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_client.log_starts import SharedDeclarations
+from aquifer_client.process.clock_check import ClockCheck
+from aquifer_client.process.identity_guard import IdentityGuard, refresh_identity
+from aquifer_client.process.presence import serving
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
 from aquifer_client.wal import GrpcWalStore
@@ -28,10 +32,6 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
-from aquifer_rpc.clock_check import ClockCheck
-from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
-from aquifer_rpc.known_bounds import SharedDeclarations
-from aquifer_rpc.presence import serving
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.telemetry.findings import FindingsGauge

@@ -10,7 +10,7 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.convert import tip_to_pb, uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
-from aquifer_rpc.known_bounds import bounds_from_pb, bounds_to_pb
+from aquifer_rpc.convert.known_bounds import bounds_from_pb, bounds_to_pb
 
 from aquifer_metadata.domain.audit import AuditStore, DeclaredStart, StoredBounds
 

@@ -6,17 +6,16 @@ are kept out of the requests' way.
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import asynccontextmanager
 from typing import Final
 
 from aquifer.metadata.v1 import awaited_manifest_service_pb2 as pb
-from aquifer.metadata.v1.awaited_manifest_service_pb2_grpc import AwaitedManifestServiceStub
+from aquifer_client.cluster_manifests import export_manifest
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 from aquifer_core.journal.store import MirrorObject
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.cluster_manifests import export_manifest
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
@@ -47,8 +46,7 @@ class AwaitedManifestWriter:
         A replica whose store is down gives its turns back.
         """
         self._is_store_down = is_store_down
-        self._turns = AwaitedManifestServiceStub(metadata)
-        self._metadata = metadata
+        self._metadata = MetadataServiceClient(metadata)
         self._manifests = manifests
         self._mirrors = mirrors
         self._require_identity = require_identity
@@ -64,18 +62,17 @@ class AwaitedManifestWriter:
         )
 
     async def _take_turn(self) -> None:
-        claim = pb.ClaimManifestTurnRequest(stored_sequences=self._sequences)
-        responses = call_stream(self._turns.ClaimManifestTurn, claim, deadline_s=_CLAIM_S)
-        async with aclosing(responses):
+        claim = self._metadata.claim_manifest_turn.within(_CLAIM_S)
+        async with claim.open(stored_sequences=self._sequences) as responses:
             cluster_ids = [turn.cluster_id async for turn in responses]
         for cluster_id in cluster_ids:
             end = pb.EndManifestTurnRequest(cluster_id=cluster_id)
             try:
                 end.sequence = await self._write(cluster_id)
             except Exception:
-                await call_unary(self._turns.EndManifestTurn, end, deadline_s=_END_S)
+                await self._metadata.end_manifest_turn.within(_END_S).send(end)
                 raise
-            await call_unary(self._turns.EndManifestTurn, end, deadline_s=_END_S)
+            await self._metadata.end_manifest_turn.within(_END_S).send(end)
 
     async def _write(self, cluster_id: str) -> int:
         """Stores a new manifest and returns its sequence number; 0 if another export has overtaken it."""

@@ -21,14 +21,14 @@ from aquifer.storage.v1.segment_trash_service_pb2_grpc import (
     add_SegmentTrashServiceServicer_to_server,
 )
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import add_WalStorageServiceServicer_to_server
+from aquifer_client.process.identity_guard import IdentityGuard, refresh_identity
+from aquifer_client.process.presence import serving
 from aquifer_core.cluster_metadata.store_binding import Safeguard
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.dependency_health import KEY_RING, OBJECT_STORE, STORE_WRITES
-from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
-from aquifer_rpc.presence import serving
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.server.probing import OverlappingProbe, Probe

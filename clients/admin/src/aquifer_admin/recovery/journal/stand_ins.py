@@ -17,7 +17,7 @@ from aquifer_rpc.convert import tip_from_pb
 from aquifer_admin.recovery.clients import StoredFiles
 from aquifer_admin.recovery.journal.file_listing import STAND_IN_WRITER, FileListing
 from aquifer_admin.recovery.journal.tiered import Segment
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 MAX_BYTES: Final = 1 << 30
 """For each log. A lagging replica of the bucket lacks seconds of WAL files, but an old gap can

@@ -31,7 +31,7 @@ from aquifer_admin.recovery.journal.log_sources import LogSources
 from aquifer_admin.recovery.journal.replay import placed_entry
 from aquifer_admin.recovery.journal.stand_ins import StandIns, read_pages
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 
 async def take_over(

@@ -9,7 +9,7 @@ from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.producers.state import ProducerState
 
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 Segment = segment_pb2.RemoteLogSegmentMetadata
 

@@ -7,7 +7,7 @@ from aquifer.storage.v1 import journal_mirror_service_pb2 as pb
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 
-from aquifer_admin.services.storage import Storage
+from aquifer_admin.services.peer import Storage
 
 _MIN_TIMEOUT_S: Final = 120.0
 

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from aquifer.broker.v1.broker_log_service_pb2_grpc import add_BrokerLogServiceServicer_to_server
+from aquifer_client.process.identity_guard import IdentityGuard
 from aquifer_rpc.client.identity import ClusterIdentity
-from aquifer_rpc.identity_guard import IdentityGuard
 from aquifer_rpc.server.lifecycle import GrpcServer
 
 from aquifer_broker.config.broker_config import BrokerConfig

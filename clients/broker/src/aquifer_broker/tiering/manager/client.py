@@ -1,27 +1,22 @@
-"""Typed client of the manager service."""
+"""A broker's registration with a manager, its announcements and its reads."""
 
 from collections.abc import AsyncGenerator, Collection, Sequence
-from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final
 
-import grpc
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
-from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.manager.v1.wal_manager_service_pb2 import RegisterWalFileRequest
-from aquifer.manager.v1.wal_manager_service_pb2_grpc import WalManagerServiceStub
+from aquifer_client.services.calls import Unary
+from aquifer_client.services.manager import ManagerServiceClient, RemoteRead, affinity_of
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
-from aquifer_core.errors import InternalError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert import wal as wal_convert
-from aquifer_rpc.convert.manager import fetch_plan_from_pb, role_to_pb, topic_config_to_pb
-from aquifer_rpc.large_messages import large_bytes_or
+from aquifer_rpc.convert.manager import role_to_pb, topic_config_to_pb
 
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
@@ -31,7 +26,6 @@ _DISCARD_DEADLINE_S: Final = 60.0
 # A segment of 1 GiB may have to pass a rate limit.
 _COPY_DEADLINE_S: Final = 3600.0
 _NOWHERE: Final = "-"
-_SERVICE: Final = pb.DESCRIPTOR.services_by_name["RemoteLogManagerService"].full_name
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,16 +54,8 @@ class ManagerClient:
     ) -> None:
         """`reads` is a second channel to the same replicas, so that a read that times out does not move the broker."""
         reads = reads or channel
-        self._stub = RemoteLogManagerServiceStub(channel)
-        self._reads = RemoteLogManagerServiceStub(reads)
-        self._fetch = reads.unary_stream(
-            f"/{_SERVICE}/Fetch",
-            request_serializer=pb.FetchRequest.SerializeToString,
-            response_deserializer=large_bytes_or(
-                pb.FetchResponse.FromString, pb.FetchResponse.DATA_FIELD_NUMBER
-            ),
-        )
-        self._wal = WalManagerServiceStub(channel)
+        self._manager = ManagerServiceClient(channel)
+        self._reads = ManagerServiceClient(reads)
         self._broker_id = broker_id
         self._uses_metadata_topic = uses_metadata_topic
         self.incarnation = str(incarnation)
@@ -94,7 +80,7 @@ class ManagerClient:
             self.incarnation = str(KafkaUuid.random())
         self._registered_at = self._channel.address_for(self._affinity)
         answer = await self._call(
-            self._stub.RegisterBroker,
+            self._manager.register_broker,
             pb.RegisterBrokerRequest(
                 broker_id=self._broker_id,
                 incarnation=self.incarnation,
@@ -117,7 +103,7 @@ class ManagerClient:
             RemoteResourceNotFoundError: (BROKER_NOT_FOUND) not registered; register and announce everything again.
         """
         answer = await self._call(
-            self._stub.Heartbeat,
+            self._manager.heartbeat,
             pb.HeartbeatRequest(
                 broker_id=self._broker_id,
                 incarnation=self.incarnation,
@@ -134,7 +120,7 @@ class ManagerClient:
             RemoteResourceNotFoundError: (BROKER_NOT_FOUND) as `heartbeat`.
         """
         await self._call(
-            self._stub.OnLeadershipChange,
+            self._manager.on_leadership_change,
             pb.OnLeadershipChangeRequest(
                 broker_id=self._broker_id,
                 incarnation=self.incarnation,
@@ -146,7 +132,7 @@ class ManagerClient:
     async def change_configs(self, configs: dict[KafkaUuid, TopicConfig]) -> None:
         """Announce changed topic settings. Idempotent."""
         await self._call(
-            self._stub.OnTopicConfigChange,
+            self._manager.on_topic_config_change,
             pb.OnTopicConfigChangeRequest(
                 topics=[
                     pb.TopicConfigChange(topic_id=str(topic_id), config=topic_config_to_pb(config))
@@ -158,7 +144,7 @@ class ManagerClient:
     async def stop(self, partitions: Collection[TopicIdPartition], *, delete_remote: bool) -> None:
         """Announce that partitions have left this broker. Idempotent."""
         await self._call(
-            self._stub.StopPartitions,
+            self._manager.stop_partitions,
             pb.StopPartitionsRequest(
                 broker_id=self._broker_id,
                 partitions=[convert.tip_to_pb(tip) for tip in partitions],
@@ -171,7 +157,7 @@ class ManagerClient:
     ) -> None:
         """Announce a new log start offset. Idempotent."""
         await self._call(
-            self._stub.DeleteRecords,
+            self._manager.delete_records,
             pb.DeleteRecordsRequest(
                 topic_id_partition=convert.tip_to_pb(topic_id_partition),
                 leader_epoch=leader_epoch,
@@ -184,7 +170,7 @@ class ManagerClient:
     ) -> None:
         """Has a rolled segment copied under a new id, and waits for that."""
         await self._call(
-            self._stub.CopySegmentAgain,
+            self._manager.copy_segment_again,
             pb.CopySegmentAgainRequest(
                 topic_id_partition=convert.tip_to_pb(topic_id_partition),
                 leader_epoch=leader_epoch,
@@ -196,7 +182,7 @@ class ManagerClient:
     async def discard(self, segment: RemoteLogSegmentMetadata, leader_epoch: int) -> None:
         """Has a remote segment deleted, and waits for that. Idempotent."""
         await self._call(
-            self._stub.DiscardSegment,
+            self._manager.discard_segment,
             pb.DiscardSegmentRequest(
                 metadata=convert.segment_metadata_to_pb(segment), leader_epoch=leader_epoch
             ),
@@ -209,12 +195,13 @@ class ManagerClient:
         """Announce an uploaded WAL file with every partition in it. Idempotent."""
         uploaded = WalFile(id=file, size_bytes=size_bytes, partitions=tuple(partitions))
         await self._call(
-            self._wal.RegisterWalFile, RegisterWalFileRequest(file=wal_convert.file_to_pb(uploaded))
+            self._manager.register_wal_file,
+            RegisterWalFileRequest(file=wal_convert.file_to_pb(uploaded)),
         )
 
     async def _call[Req, Res](
         self,
-        method: grpc.aio.UnaryUnaryMultiCallable[Req, Res],
+        call: Unary[..., Req, Res],
         request: Req,
         deadline_s: float = _CALL_DEADLINE_S,
     ) -> Res:
@@ -222,11 +209,9 @@ class ManagerClient:
         if self.has_moved:
             # That manager misses this call, even if it is soon back.
             self._registered_at = _NOWHERE
-        return await call_unary(
-            method, request, deadline_s=deadline_s, retry=False, affinity=self._affinity
-        )
+        return await call.within(deadline_s).retrying(False).routed_by(self._affinity).send(request)
 
-    async def fetch(
+    def fetch(
         self, request: RemoteFetch, deadline_s: float
     ) -> AsyncGenerator[FetchPlan | bytes | memoryview]:
         """Yields the plan, then pieces of record batches. Closing the iterator stops the read.
@@ -234,31 +219,7 @@ class ManagerClient:
         Raises:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError, UnavailableError, CorruptDataError.
         """
-        message = pb.FetchRequest(
-            topic_id_partition=convert.tip_to_pb(request.topic_id_partition),
-            leader_epoch=request.leader_epoch,
-            fetch_offset=request.fetch_offset,
-            max_bytes=request.max_bytes,
-            min_one_batch=request.min_one_batch,
-            isolation_level=convert.isolation_to_pb(request.isolation),
-            lineage=convert.lineage_to_pb(dict(request.lineage)),
-            local_log_start_offset=request.local_log_start_offset,
-        )
-        answers = call_stream(
-            self._fetch,
-            message,
-            deadline_s=deadline_s,
-            retry=False,
-            affinity=_affinity_of(request.topic_id_partition),
-        )
-        async with aclosing(answers):
-            async for answer in answers:
-                if isinstance(answer, memoryview):
-                    yield answer
-                elif answer.WhichOneof("message") == "plan":
-                    yield fetch_plan_from_pb(answer.plan)
-                else:
-                    yield answer.data
+        return self._reads.fetch(_read_of(request), deadline_s=deadline_s, retry=False)
 
     async def plan_fetch(
         self, request: RemoteFetch, deadline_s: float, *, reach_bytes: int = 0, fresh: bool = False
@@ -272,27 +233,13 @@ class ManagerClient:
         Raises:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError, UnavailableError.
         """
-        answer = await call_unary(
-            self._reads.PlanFetch,
-            pb.PlanFetchRequest(
-                topic_id_partition=convert.tip_to_pb(request.topic_id_partition),
-                leader_epoch=request.leader_epoch,
-                fetch_offset=request.fetch_offset,
-                max_bytes=request.max_bytes,
-                min_one_batch=request.min_one_batch,
-                isolation_level=convert.isolation_to_pb(request.isolation),
-                lineage=convert.lineage_to_pb(dict(request.lineage)),
-                reach_bytes=reach_bytes,
-                fresh=fresh,
-                local_log_start_offset=request.local_log_start_offset,
-            ),
+        return await self._reads.plan_fetch(
+            _read_of(request),
             deadline_s=deadline_s,
             retry=False,
-            affinity=_affinity_of(request.topic_id_partition),
+            reach_bytes=reach_bytes,
+            fresh=fresh,
         )
-        if not answer.HasField("plan"):
-            raise InternalError("the manager's response has no plan")
-        return fetch_plan_from_pb(answer.plan)
 
     async def find_offset(
         self,
@@ -305,24 +252,30 @@ class ManagerClient:
         deadline_s: float,
     ) -> TimestampAndOffset | None:
         """First remote record at or after a time; None: none is remote."""
-        answer = await call_unary(
-            self._reads.FindOffsetForTimestamp,
-            pb.FindOffsetForTimestampRequest(
-                topic_id_partition=convert.tip_to_pb(topic_id_partition),
-                lineage=convert.lineage_to_pb(lineage),
-                timestamp_ms=timestamp_ms,
-                log_start_offset=log_start_offset,
-                local_log_start_offset=local_log_start_offset,
-            ),
+        found = await self._reads.find_offset(
+            topic_id_partition,
+            lineage,
+            timestamp_ms,
+            log_start_offset=log_start_offset,
+            local_log_start_offset=local_log_start_offset,
             deadline_s=deadline_s,
-            affinity=_affinity_of(topic_id_partition),
+            affinity=affinity_of(topic_id_partition),
         )
-        if not answer.HasField("offset"):
+        if found is None:
             return None
         return TimestampAndOffset(
-            timestamp_ms=answer.timestamp_ms, offset=answer.offset, leader_epoch=answer.leader_epoch
+            timestamp_ms=found.timestamp_ms, offset=found.offset, leader_epoch=found.leader_epoch
         )
 
 
-def _affinity_of(topic_id_partition: TopicIdPartition) -> bytes:
-    return str(topic_id_partition).encode()
+def _read_of(request: RemoteFetch) -> RemoteRead:
+    return RemoteRead(
+        partition=request.topic_id_partition,
+        leader_epoch=request.leader_epoch,
+        fetch_offset=request.fetch_offset,
+        max_bytes=request.max_bytes,
+        min_one_batch=request.min_one_batch,
+        isolation=request.isolation,
+        lineage=dict(request.lineage),
+        local_log_start_offset=request.local_log_start_offset,
+    )

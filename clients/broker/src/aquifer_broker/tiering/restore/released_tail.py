@@ -4,18 +4,14 @@ docs/internals/wal.md).
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import aclosing
 from typing import Final
 
 import structlog
-from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
-from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.cluster_metadata.wal import WalFileId, WalStore
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream
-from aquifer_rpc.convert.wal import file_from_pb
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.partition_log import PartitionLog
@@ -36,7 +32,7 @@ class ReleasedTails:
     """
 
     def __init__(self, metadata: Channel, store: WalStore, view: ClusterView) -> None:
-        self._stub = WalMetadataServiceStub(metadata)
+        self._metadata = MetadataServiceClient(metadata)
         self._store = store
         self._view = view
         self._listing = asyncio.Lock()
@@ -108,11 +104,8 @@ class ReleasedTails:
         async with self._listing:
             if not shared:
                 self._next_pins = []
-                request = pb.ListWalFilesRequest(with_pins=True)
-                responses = call_stream(self._stub.ListWalFiles, request, deadline_s=_DEADLINE_S)
-                async with aclosing(responses):
-                    files = [file_from_pb(response.file) async for response in responses]
-                shared.append({file.id: file.partitions for file in files})
+                files = self._metadata.wal_files(with_pins=True, deadline_s=_DEADLINE_S)
+                shared.append({file.id: file.partitions async for file in files})
         return shared[0]
 
     async def _exists(self, file: WalFileId) -> bool:

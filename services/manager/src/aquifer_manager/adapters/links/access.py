@@ -11,7 +11,6 @@ from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.links import ACLS, QUOTAS, named, part_of, topic_of
 from aquifer_core.cluster_metadata.quotas import DEFAULT, QuotaKey
 from aquifer_core.errors import InvalidRequestError, PermissionDeniedError
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.access import acl_from_pb, acl_to_pb, quota_to_pb
 
 from aquifer_manager.adapters.links.denied import may_allow_everyone
@@ -113,9 +112,7 @@ class Access:
         for part in (part for part in requests if part.has_acls or part.has_quotas):
             key = (part.has_acls, part.acl_part)
             if anyway or part not in stored:
-                response = await call_unary(
-                    self._context.service.CopyAccess, part, deadline_s=_ACCESS_S
-                )
+                response = await self._context.service.copy_access.within(_ACCESS_S).send(part)
                 withheld[key] = pb.CopyAccessResponse(
                     withheld=response.withheld,
                     withheld_acls=response.withheld_acls,

@@ -5,7 +5,6 @@ from collections.abc import Collection
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_rpc.client.calls import call_unary
 
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.topic import TopicCopy
@@ -47,15 +46,9 @@ class ExpiringOffsets:
         ]
         counts: dict[str, int] = {}
         for start in range(0, len(topics), _TOPICS_PER_REQUEST):
-            request = pb.CountExpiringOffsetsRequest(
+            response = await context.service.count_expiring_offsets.within(_DEADLINE_S)(
                 topics=topics[start : start + _TOPICS_PER_REQUEST]
             )
-            counts.update(
-                (
-                    await call_unary(
-                        context.service.CountExpiringOffsets, request, deadline_s=_DEADLINE_S
-                    )
-                ).offsets
-            )
+            counts.update(response.offsets)
         self._counts = counts
         self._due_s = began_s + _PAUSE * (context.clock.monotonic_s() - began_s)

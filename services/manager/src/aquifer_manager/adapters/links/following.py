@@ -13,7 +13,6 @@ from aquifer_core.config.protection import is_news
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.text.escaping import shortened
-from aquifer_rpc.client.calls import call_unary
 
 from aquifer_manager.adapters.links.failure import Failure
 from aquifer_manager.adapters.links.parts import LinkContext
@@ -259,8 +258,7 @@ class Topics:
         )
         if news := [copy for copy in unsettled if is_news(copy.is_protected, found.get(copy.name))]:
             said = {copy.name: found[copy.name] for copy in news}
-            request = pb.FollowTopicsRequest(run=self._context.run, is_protected=said)
-            await call_unary(self._context.service.FollowTopics, request)
+            await self._context.service.follow_topics(run=self._context.run, is_protected=said)
             for copy in news:
                 copy.is_protected = said[copy.name]
         return found
@@ -313,8 +311,10 @@ class Topics:
 
     async def _send(self, topics: list[pb.FollowedTopic], is_protected: Mapping[str, bool]) -> None:
         said = {one.name: is_protected[one.name] for one in topics if one.name in is_protected}
-        request = pb.FollowTopicsRequest(run=self._context.run, topics=topics, is_protected=said)
-        problems = (await call_unary(self._context.service.FollowTopics, request)).problems
+        response = await self._context.service.follow_topics(
+            run=self._context.run, topics=topics, is_protected=said
+        )
+        problems = response.problems
         for topic in topics:
             if topic.name in problems:
                 self._refuse(topic.name, InvalidRequestError(problems[topic.name]))

@@ -11,7 +11,6 @@ from aquifer_core.cluster_metadata.links import GROUPS, named
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.runtime.streams import closing
 from aquifer_core.text.escaping import shortened
-from aquifer_rpc.client.calls import call_stream, call_unary
 
 from aquifer_manager.adapters.links.group_reading import (
     GroupOffset,
@@ -247,10 +246,9 @@ class GroupOffsets:
         waiting: dict[str, str] = {}
         advanced = set() if everything else self._advanced - {row.group_id for row in wanted}
         for start in range(0, len(wanted), _OFFSETS_PER_REQUEST):
-            request = pb.CopyGroupOffsetsRequest(
+            response = await self._context.service.copy_group_offsets(
                 run=self._context.run, offsets=wanted[start : start + _OFFSETS_PER_REQUEST]
             )
-            response = await call_unary(self._context.service.CopyGroupOffsets, request)
             active.update(response.active_groups)
             advanced.update(response.advanced_groups)
             waiting.update(response.waiting_groups)
@@ -292,7 +290,7 @@ class GroupOffsets:
         names = {topic_id: name for name, topic_id in copying.items()}
         request = pb.ListCopiedOffsetsRequest(name=self._context.run.name, with_shares=True)
         async with closing(
-            call_stream(self._context.service.ListCopiedOffsets, request, deadline_s=_LISTING_S)
+            self._context.service.list_copied_offsets.within(_LISTING_S).send(request)
         ) as pages:
             return {
                 (row.group_id, names[row.topic_id], row.partition): GroupOffset(

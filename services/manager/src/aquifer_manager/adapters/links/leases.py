@@ -4,10 +4,9 @@ from contextlib import suppress
 from typing import Final, Self
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_rpc.client.calls import call_unary
 
 from aquifer_manager.adapters.links.parts import LinkParts
 from aquifer_manager.adapters.links.runner import LinkRunner
@@ -25,7 +24,7 @@ class Links:
 
     def __init__(self, parts: LinkParts) -> None:
         self._parts = parts
-        self._service = LinkServiceStub(parts.channels[0])
+        self._service = MetadataServiceClient(parts.channels[0])
         self._owner = str(KafkaUuid.random())
         self._runners: dict[str, LinkRunner] = {}
 
@@ -37,12 +36,11 @@ class Links:
             await self._run_only(set())
             request = pb.ClaimLinksRequest(owner=self._owner, stopping=True)
             with suppress(AquiferError):
-                await call_unary(self._service.ClaimLinks, request, deadline_s=_RELEASE_S)
+                await self._service.claim_links.within(_RELEASE_S).send(request)
 
     async def claim(self) -> None:
         """Renews the leases, and starts and stops links accordingly."""
-        request = pb.ClaimLinksRequest(owner=self._owner)
-        await self._run_only(set((await call_unary(self._service.ClaimLinks, request)).names))
+        await self._run_only(set((await self._service.claim_links(owner=self._owner)).names))
 
     def is_hurried(self, partition: TopicIdPartition) -> bool:
         """Whether a promotion waits for a partition's topic, so that its writers may be stopped."""

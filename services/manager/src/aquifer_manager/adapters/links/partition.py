@@ -26,7 +26,6 @@ from aquifer_core.runtime.streams import closing
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.escaping import shell_arguments
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert import tip_to_pb
 
 from aquifer_manager.adapters.links.failure import Failure
@@ -417,10 +416,9 @@ class PartitionCopy:
     async def _raise_start(
         self, offset: int, extent: SourceRange, configs: LinkedConfigs
     ) -> SourceRange:
-        request = pb.ExtendLinkedLogRequest(
+        await self._context.service.extend_linked_log(
             run=self._context.run, topic_id_partition=tip_to_pb(self.where), log_start_offset=offset
         )
-        await call_unary(self._context.service.ExtendLinkedLog, request)
         # What was gone before the link began does not count.
         reached = extent.end_offset or self._first_start or 0
         if configs.expires and offset > reached:

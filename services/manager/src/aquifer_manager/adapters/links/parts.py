@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import IO, Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_client.tiered_ranges import TieredRanges
 from aquifer_core.bounds.services import SEGMENT_CHANGES
 from aquifer_core.cluster_metadata.links import LinkPatterns
@@ -18,7 +18,6 @@ from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageMan
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert import segment_update_to_pb
 
 from aquifer_manager.domain.links.configs import REMOTE_BYTES, REMOTE_MINUTES
@@ -78,7 +77,7 @@ class LinkContext:
         self.parts: Final = parts
         self.run: Final = run
         self.clock: Final = parts.clock
-        self.service: Final = LinkServiceStub(parts.channels[0])
+        self.service: Final = MetadataServiceClient(parts.channels[0])
         self.ranges: Final = TieredRanges(parts.channels[0])
         self.extents: Final = RequestBatcher(
             self._extents, most_at_once=1, most_together=1000, is_of_one=lambda _: False
@@ -105,8 +104,7 @@ class LinkContext:
 
     async def _finish(self, updates: Sequence[RemoteLogSegmentMetadataUpdate]) -> list[None]:
         finished = map(segment_update_to_pb, updates)
-        request = pb.FinishLinkedSegmentsRequest(run=self.run, finished=finished)
-        await call_unary(self.service.FinishLinkedSegments, request)
+        await self.service.finish_linked_segments(run=self.run, finished=finished)
         if self.uploads.locked():  # Others keep the uploads busy, and the next call gets more.
             await asyncio.sleep(_GATHER_S)
         return [None] * len(updates)

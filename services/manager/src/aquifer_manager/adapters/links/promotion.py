@@ -11,7 +11,6 @@ from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.links import Check, named
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.text.escaping import shortened
-from aquifer_rpc.client.calls import call_unary
 
 from aquifer_manager.adapters.links.following import Topics
 from aquifer_manager.adapters.links.partition import PartitionCopy
@@ -266,10 +265,9 @@ class Promotion:
 
     async def _seal(self, finals: Sequence[pb.FinalTopic]) -> None:
         context = self._context
-        request = pb.SealLinkedTopicsRequest(
+        await context.service.seal_linked_topics.within(_SEAL_S)(
             run=context.run, promotion_id=self.request.id, topics=finals
         )
-        await call_unary(context.service.SealLinkedTopics, request, deadline_s=_SEAL_S, retry=False)
         for final in finals:
             self._topics.copying[final.topic.name].is_sealed = True
             logger.info(

@@ -13,7 +13,7 @@ from typing import Final, Self
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.storage.v1.secret_service_pb2 import OpenSecretRequest
-from aquifer.storage.v1.secret_service_pb2_grpc import SecretServiceStub
+from aquifer_client.services.storage import StorageServiceClient
 from aquifer_core.cluster_metadata.links import GROUPS, LinkPatterns, login_purpose, named
 from aquifer_core.errors import (
     AquiferError,
@@ -23,7 +23,6 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.text.escaping import shell_arguments, shortened
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_manager.adapters.links.access import Access
@@ -149,8 +148,9 @@ class LinkRunner:
 
     async def _sync(self) -> None:
         context = self._context
-        request = pb.SyncLinkRequest(run=context.run, report=self._report, version=self._version)
-        state = await call_unary(context.service.SyncLink, request)
+        state = await context.service.sync_link(
+            run=context.run, report=self._report, version=self._version
+        )
         if state.HasField("link"):
             if (state.link, state.sealed_properties) != (context.link, self._sealed_login):
                 await self._disconnect()
@@ -216,8 +216,7 @@ class LinkRunner:
             # The report goes out at once, because deleting the link needs it as soon as the topic has a segment.
             copy.is_recorded = topics.has_news = True
         if topics.sealed:
-            request = pb.OpenLinkedTopicsRequest(run=context.run, topic_ids=topics.sealed)
-            await call_unary(context.service.OpenLinkedTopics, request)
+            await context.service.open_linked_topics(run=context.run, topic_ids=topics.sealed)
             topics.sealed = []
 
     async def _look(self, promotion: Promotion | None, *, is_due: bool) -> None:
@@ -355,7 +354,7 @@ class LinkRunner:
                 purpose=login_purpose(link.name, addresses), sealed=self._sealed_login
             )
             try:
-                opened = await call_unary(SecretServiceStub(storage).OpenSecret, request)
+                opened = await StorageServiceClient(storage).open_secret.send(request)
             except (InvalidRequestError, PreconditionError) as error:
                 alter = shell_arguments(link.name, options="--command-config FILE")
                 raise InvalidRequestError(

@@ -9,7 +9,6 @@ from aquifer_core.bounds.services import LINK_TOPICS
 from aquifer_core.cluster_metadata.links import GROUPS, named
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.errors import PermissionDeniedError, UnavailableError
-from aquifer_rpc.client.calls import call_unary
 
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import Source
@@ -124,5 +123,4 @@ class Settings:
         return [name for name, is_name in asked.items() if is_name]
 
     async def _read(self, **fields: Any) -> pb.ReadClientSettingsResponse:
-        request = pb.ReadClientSettingsRequest(**fields)
-        return await call_unary(self._context.service.ReadClientSettings, request)
+        return await self._context.service.read_client_settings(**fields)

@@ -6,17 +6,15 @@ Every step can be repeated, so any storage service may continue a request whose 
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import aclosing
 from typing import Final
 
 import structlog
 from aquifer.metadata.v1 import trash_service_pb2 as pb
-from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
+from aquifer_client.services.metadata import MetadataServiceClient
 from aquifer_core import errors
 from aquifer_core.concurrency.fan_out import together
 from aquifer_core.runtime.patience import while_it_changes
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
@@ -37,8 +35,7 @@ class Attempt:
     """One attempt at a request. The work changes `request`, and each renewal of the lease saves it."""
 
     def __init__(self, channel: Channel, request: pb.TrashRequest) -> None:
-        self.channel = channel
-        self.stub = TrashServiceStub(channel)
+        self.metadata = MetadataServiceClient(channel)
         self.request = request
         self._saving = asyncio.Lock()
 
@@ -89,7 +86,7 @@ class Attempt:
             sent.request.MergeFrom(results or pb.TrashRequest())
             del sent.request.failures[_MAX_FAILURES:]
             deadline_s = _RESULTS_S if results else _UPDATE_S
-            answer = await call_unary(self.stub.UpdateTrashRequest, sent, deadline_s=deadline_s)
+            answer = await self.metadata.update_trash_request.within(deadline_s).send(sent)
             if answer.request.is_finished and not sent.request.is_finished:
                 raise errors.ConcurrentUpdateError(answer.request.failures[0])
             if results:
@@ -103,7 +100,7 @@ class Attempt:
     async def starts(self) -> dict[int, pb.KeptRecords]:
         """Returns the present starts of the topic's partitions."""
         asked = pb.ListKeptRecordsRequest(topic=self.request.topic)
-        topic_id, pages = self.request.topic_id, call_stream(self.stub.ListKeptRecords, asked)
+        topic_id, pages = self.request.topic_id, self.metadata.list_kept_records.send(asked)
         rows = [row async for page in pages for row in page.partitions]
         return {e.partition.partition: e for e in rows if e.partition.topic_id == topic_id}
 
@@ -111,8 +108,7 @@ class Attempt:
         """Raises the kept starts that the request names."""
         starts = self.request.kept_starts
         for first in range(0, len(starts), _PAGE):
-            raised = pb.RaiseKeptStartsRequest(starts=starts[first : first + _PAGE])
-            await call_unary(self.stub.RaiseKeptStarts, raised)
+            await self.metadata.raise_kept_starts(starts=starts[first : first + _PAGE])
 
     async def await_arrivals(self) -> list[str]:
         """Waits for the topic's deletions that have begun, and returns a failure if they make no progress."""
@@ -121,7 +117,7 @@ class Attempt:
         asked = pb.CountArrivalsRequest(topic=topic, for_restore=self.request.HasField("restore"))
 
         async def count() -> int:
-            answer = await call_unary(self.stub.CountArrivals, asked)
+            answer = await self.metadata.count_arrivals.send(asked)
             asked.begun_until_ms = answer.begun_until_ms
             return answer.segments.get(self.request.topic_id, 0)
 
@@ -187,9 +183,8 @@ async def open_requests(
     channel: Channel, topic: str = "", most_due: float = math.inf
 ) -> list[pb.TrashRequest]:
     """Returns the unfinished requests, or the first ones."""
-    asked, found = pb.ListTrashRequestsRequest(topic=topic), list[pb.TrashRequest]()
-    stub = TrashServiceStub(channel)
-    async with aclosing(call_stream(stub.ListTrashRequests, asked)) as pages:
+    found = list[pb.TrashRequest]()
+    async with MetadataServiceClient(channel).list_trash_requests.open(topic=topic) as pages:
         async for page in pages:
             found += page.requests
             if sum(each.is_due for each in found) >= most_due:

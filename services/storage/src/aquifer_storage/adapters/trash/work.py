@@ -10,7 +10,6 @@ from typing import Final
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import trash_service_pb2 as pb
-from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_client.rebuild.plan import FINISHED, STARTED, Action, PlannedSegment, plan_partition
 from aquifer_core.cluster_metadata.gaps import merged, without
 from aquifer_core.cluster_metadata.trash import TrashReason
@@ -20,7 +19,6 @@ from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.runtime.patience import while_it_changes
 from aquifer_core.segment import StoredSegment
 from aquifer_rpc import convert
-from aquifer_rpc.client.calls import call_stream, call_unary
 
 from aquifer_storage.adapters.trash.requests import Attempt, is_erased, open_requests
 from aquifer_storage.domain.remote_storage import RemoteStorage
@@ -82,7 +80,7 @@ class _Restoring:
     def __init__(self, work: TrashWork, attempt: Attempt) -> None:
         self._work = work
         self._attempt = attempt
-        self._log = RemoteLogMetadataServiceStub(attempt.channel)
+        self._metadata = attempt.metadata
         self._restore = attempt.request.restore
         self._starts = {each.partition.partition: each for each in self._restore.starts}
         self._result = pb.TrashRequest()
@@ -122,7 +120,7 @@ class _Restoring:
         request, target = self._attempt.request, self._restore.target
         erasures = [
             is_erased(other, self._starts, self._work.entries)
-            for other in await open_requests(self._attempt.channel, request.topic)
+            for other in await open_requests(self._metadata.channel, request.topic)
             if other.topic_id == request.topic_id and other.HasField("erasure")
         ]
 
@@ -250,7 +248,7 @@ class _Restoring:
         self, where: TopicIdPartition
     ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
         asked = log_pb.ListRemoteLogSegmentsRequest(topic_id_partition=convert.tip_to_pb(where))
-        pages = call_stream(self._log.ListRemoteLogSegments, asked, deadline_s=_LISTING_S)
+        pages = self._metadata.list_remote_log_segments.within(_LISTING_S).send(asked)
         return [segment async for page in pages for segment in page.segments]
 
     async def _record(
@@ -265,8 +263,10 @@ class _Restoring:
         refused = []
         for first in range(0, len(new), _SEGMENTS_PER_REQUEST):
             page = new[first : first + _SEGMENTS_PER_REQUEST]
-            asked = pb.RecordRestoredSegmentsRequest(segments=[plan.finished() for plan in page])
-            if not (await call_unary(self._attempt.stub.RecordRestoredSegments, asked)).is_recorded:
+            response = await self._metadata.record_restored_segments(
+                segments=[plan.finished() for plan in page]
+            )
+            if not response.is_recorded:
                 refused += [plan for plan in page if not await self._add(where.partition, plan)]
             self._attempt.request.done += len(page)
         for plan in plans:
@@ -282,11 +282,9 @@ class _Restoring:
         """Records a segment that overlaps others, and returns whether it was accepted."""
         try:
             if not plan.is_known:
-                added = log_pb.AddRemoteLogSegmentMetadataRequest(metadata=plan.started())
-                await call_unary(self._log.AddRemoteLogSegmentMetadata, added)
+                await self._metadata.add_remote_log_segment_metadata(metadata=plan.started())
             update = plan.update(FINISHED, "restored from the trash")
-            finished = log_pb.UpdateRemoteLogSegmentMetadataRequest(update=update)
-            await call_unary(self._log.UpdateRemoteLogSegmentMetadata, finished)
+            await self._metadata.update_remote_log_segment_metadata(update=update)
         except (PreconditionError, InvalidRequestError) as error:
             self._fail(number, plan.offsets, error.message)
             return False
@@ -303,8 +301,7 @@ class _Restoring:
         kept = self._starts.get(number, pb.KeptRecords()).kept_start_offset
         if held[0].start < kept < min(each.stop for each in segments):
             held, tip = without(held, [range(kept)]), convert.tip_to_pb(where)
-            raised = log_pb.UpdateEarliestLogOffsetRequest(topic_id_partition=tip, offset=kept)
-            await call_unary(self._log.UpdateEarliestLogOffset, raised)
+            await self._metadata.update_earliest_log_offset(topic_id_partition=tip, offset=kept)
             self._result.kept_starts.add(partition=tip, offset=kept)
         whole, result = range(held[0].start, held[-1].stop), self._result.restore
         result.partitions.add(

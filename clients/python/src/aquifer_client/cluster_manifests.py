@@ -2,22 +2,18 @@
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import aclosing
 from typing import Final, NamedTuple
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
-from aquifer.metadata.v1.awaited_manifest_service_pb2 import AwaitManifestRequest
-from aquifer.metadata.v1.awaited_manifest_service_pb2_grpc import AwaitedManifestServiceStub
-from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer_core.cluster_metadata.recovery import join_manifest
 from aquifer_core.errors import UnavailableError
 from aquifer_core.journal.shards import FIRST_SHARD
 from aquifer_core.journal.store import MirrorObject
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
-
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary
+
+from aquifer_client.services.metadata import MetadataServiceClient
 
 _MIRROR_WAITS_S: Final = (0.3, 0.7, 1.0, 3.0, 0.0)
 _EXPORT_S: Final = 600.0
@@ -60,7 +56,7 @@ class ExportedManifest(NamedTuple):
 
 
 async def export_manifest(
-    metadata: Channel,
+    metadata: MetadataServiceClient,
     cluster_id: str,
     stored_sequence: int,
     *,
@@ -68,18 +64,15 @@ async def export_manifest(
     is_awaited: bool = False,
 ) -> ExportedManifest | None:
     """Calls `ExportManifest`, and returns None if there is nothing to store."""
-    request = pb.ExportManifestRequest(
+    export = metadata.export_manifest.within(_EXPORT_S)
+    async with export.open(
         cluster_id=cluster_id,
         stored_sequence=stored_sequence,
         skip_unchanged=skip_unchanged,
         is_awaited=is_awaited,
         accepts_summary=True,
         accepts_shards=True,
-    )
-    responses = call_stream(
-        ClusterRecoveryServiceStub(metadata).ExportManifest, request, deadline_s=_EXPORT_S
-    )
-    async with aclosing(responses):
+    ) as responses:
         first, data = await join_manifest(responses)
     return None if first is None else ExportedManifest(first, data)
 
@@ -88,7 +81,7 @@ class ManifestWaits:
     """Calls `AwaitManifest`. Concurrent callers share two calls at most."""
 
     def __init__(self, channel: Channel) -> None:
-        self._stub = AwaitedManifestServiceStub(channel)
+        self._metadata = MetadataServiceClient(channel)
         self._calls: RequestBatcher[None, None] = RequestBatcher(
             self._call, most_at_once=2, most_together=_MAX_BATCH
         )
@@ -98,5 +91,5 @@ class ManifestWaits:
         await self._calls.answer(None)
 
     async def _call(self, callers: Sequence[None]) -> Sequence[None]:
-        await call_unary(self._stub.AwaitManifest, AwaitManifestRequest(), deadline_s=_AWAIT_S)
+        await self._metadata.await_manifest.within(_AWAIT_S)()
         return callers

@@ -8,13 +8,12 @@ from typing import Final, Self
 
 import structlog
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.checked_clock import CheckedClock
-
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_client.services.metadata import MetadataServiceClient
 
 logger = structlog.get_logger(__name__)
 
@@ -30,7 +29,7 @@ class ClockCheck:
     def __init__(self, metadata: Channel, own: Clock, *, process: str) -> None:
         """`process` names this process to the operator."""
         self.clock = CheckedClock(own)
-        self._stub = ClusterMetadataServiceStub(metadata)
+        self._metadata = MetadataServiceClient(metadata, deadline_s=_DEADLINE_S)
         self._process = process
         self._compared = asyncio.Event()
         self._is_skewed = False
@@ -64,9 +63,7 @@ class ClockCheck:
 
     async def _compare(self) -> None:
         asked_s = self.clock.monotonic_s()
-        response = await call_unary(
-            self._stub.DescribeClocks, pb.DescribeClocksRequest(), deadline_s=_DEADLINE_S
-        )
+        response = await self._metadata.describe_clocks()
         # With the earlier one, either of them can be wrong without changing any timestamp.
         self.clock.compare(
             min(response.database_time_ms, response.service_time_ms), asked_s=asked_s
@@ -81,7 +78,5 @@ class ClockCheck:
         if self._is_skewed or self._may_be_listed:
             self._may_be_listed = True
             skew = pb.ClockSkew(process=self._process, skew_ms=skew_ms)
-            await call_unary(
-                self._stub.ReportClock, pb.ReportClockRequest(skew=skew), deadline_s=_DEADLINE_S
-            )
+            await self._metadata.report_clock(skew=skew)
             self._may_be_listed = self._is_skewed

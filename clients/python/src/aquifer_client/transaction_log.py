@@ -1,22 +1,23 @@
 """gRPC client of the transaction log."""
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing
+from operator import attrgetter
 from typing import Final
 
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
-from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceStub
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import TopicPartition
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Stored, Transaction
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.runtime.gathered import RequestBatcher
-
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_stream, call_unary, limited
 from aquifer_rpc.convert.cluster import coordination_to_pb, group_offset_to_pb
 from aquifer_rpc.convert.transaction import producer_to_pb, transaction_from_pb, transaction_to_pb
-from aquifer_rpc.group_pages import PAGE_SIZE, read_pages
-from aquifer_rpc.metadata_calls import MetadataCalls
+from aquifer_rpc.group_pages import PAGE_SIZE
+
+from aquifer_client.metadata_calls import MetadataCalls
+from aquifer_client.services.metadata import MetadataServiceClient
+from aquifer_client.services.paging import read_pages
 
 _DEADLINE_S: Final = 5.0
 _READ_TOGETHER: Final = 100
@@ -31,7 +32,9 @@ class GrpcTransactionLog:
     def __init__(self, channel: Channel, calls: MetadataCalls | None = None) -> None:
         """`calls` are the queues that it shares with the process's other clients of the service."""
         self._calls = calls or MetadataCalls(channel)
-        self._stub = limited(TransactionServiceStub(channel), self._calls.singles)
+        self._metadata = MetadataServiceClient(
+            channel, deadline_s=_DEADLINE_S, limit=self._calls.singles
+        )
         self._reads = RequestBatcher(
             self._get_all,
             most_at_once=2,
@@ -46,7 +49,9 @@ class GrpcTransactionLog:
             transactional_id=transactional_id, coordinator=coordination_to_pb(coordination)
         )
         return _found(
-            await self._calls.write("acquire_transaction", request, self._stub.AcquireTransaction)
+            await self._calls.write(
+                "acquire_transaction", request, self._metadata.acquire_transaction
+            )
         )
 
     async def get(self, transactional_id: str) -> Transaction | None:
@@ -55,26 +60,29 @@ class GrpcTransactionLog:
     async def _get_all(self, ids: Sequence[str]) -> list[Transaction | None]:
         states: list[Transaction | None] = []
         while left := ids[len(states) :]:
-            request = pb.GetTransactionRequest(transactional_id=left[0], further_ids=left[1:])
-            response = await call_unary(self._stub.GetTransaction, request, deadline_s=_DEADLINE_S)
+            response = await self._metadata.get_transaction(
+                transactional_id=left[0], further_ids=left[1:]
+            )
             states += map(_found, (response, *response.further))
         return states
 
     async def put(self, transaction: Transaction) -> Stored:
         request = pb.PutTransactionRequest(transaction=transaction_to_pb(transaction))
-        response = await self._calls.write("put_transaction", request, self._stub.PutTransaction)
+        response = await self._calls.write(
+            "put_transaction", request, self._metadata.put_transaction
+        )
         return Stored(response.version, response.is_exposed)
 
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
-        request = pb.ListTransactionsRequest(unfinished_only=unfinished_only)
-        pages = call_stream(self._stub.ListTransactions, request, deadline_s=_SCAN_DEADLINE_S)
-        async with aclosing(pages):
+        listing = self._metadata.list_transactions.within(_SCAN_DEADLINE_S)
+        async with listing.open(unfinished_only=unfinished_only) as pages:
             async for page in pages:
                 yield [transaction_from_pb(transaction) for transaction in page.transactions]
 
     async def expire(self, updated_before_ms: int) -> None:
-        request = pb.ExpireTransactionsRequest(updated_before_ms=updated_before_ms)
-        await call_unary(self._stub.ExpireTransactions, request, deadline_s=_SCAN_DEADLINE_S)
+        await self._metadata.expire_transactions.within(_SCAN_DEADLINE_S)(
+            updated_before_ms=updated_before_ms
+        )
 
     async def stage_offsets(
         self,
@@ -93,18 +101,16 @@ class GrpcTransactionLog:
         )
         deadline_s = _DEADLINE_S + len(offsets) / PAGE_SIZE
         response = await self._calls.write(
-            "stage_offsets", request, self._stub.StageOffsets, deadline_s=deadline_s
+            "stage_offsets", request, self._metadata.stage_offsets, deadline_s=deadline_s
         )
         return bool(response.staged)
 
     async def pending_offsets(self, group_id: str) -> set[tuple[str, int]]:
-        pending = await read_pages(
-            self._stub.ListPendingOffsets,
-            lambda last: pb.ListPendingOffsetsRequest(
+        pending: list[TopicPartition] = await read_pages(
+            lambda last: self._metadata.list_pending_offsets(
                 group_id=group_id, page_size=_PENDING_PAGE_SIZE, after=last
             ),
-            "partitions",
-            _DEADLINE_S,
+            attrgetter("partitions"),
         )
         return {(partition.topic, partition.partition) for partition in pending}
 

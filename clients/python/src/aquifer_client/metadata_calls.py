@@ -9,15 +9,15 @@ from math import inf
 from typing import Any, Final
 
 from aquifer.metadata.v1 import write_batch_service_pb2 as pb
-from aquifer.metadata.v1.write_batch_service_pb2_grpc import WriteBatchServiceStub
 from aquifer_core.upgrade.level import ClusterLevel
-from google.rpc import status_pb2  # type: ignore[import-untyped]
-
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.call_batches import MAX_WAIT_S, CallBatches
 from aquifer_rpc.client.call_limit import CallLimit
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.errors import from_status
+from google.rpc import status_pb2  # type: ignore[import-untyped]
+
+from aquifer_client.services.calls import Unary
+from aquifer_client.services.metadata import MetadataServiceClient
 
 DEADLINE_S: Final = 5.0
 _MAX_CHANGE_WAIT_S: Final = 30.0
@@ -40,21 +40,26 @@ class MetadataCalls:
         self.singles: Final = CallLimit(_MAX_SINGLE_CALLS, max_wait_s=MAX_WAIT_S)
         self.changes: Final = CallLimit(_MAX_CHANGES, max_wait_s=_MAX_CHANGE_WAIT_S)
         self.level = 0
-        method = WriteBatchServiceStub(channel).WriteBatch
-        self._quick = CallBatches(partial(_send, method, may_wait=False))
-        self._patient = CallBatches(partial(_send, method, may_wait=True), slow_s=inf)
+        metadata = MetadataServiceClient(channel, deadline_s=DEADLINE_S)
+        self._quick = CallBatches(partial(_send, metadata, may_wait=False))
+        self._patient = CallBatches(partial(_send, metadata, may_wait=True), slow_s=inf)
         self.waits: Final = self._quick.waits
 
     async def write(
-        self, kind: str, request: Any, method: Any, *, deadline_s: float = DEADLINE_S
+        self,
+        kind: str,
+        request: Any,
+        call: Unary[..., Any, Any],
+        *,
+        deadline_s: float = DEADLINE_S,
     ) -> Any:
-        """Makes a write together with others, or through its own `method` if it is large or the service may be too old.
+        """Makes a write together with others, or through its own `call` if it is large or the service may be too old.
 
         Args:
             kind: The request's field in `Write`.
 
         Returns:
-            The response of `method`, or None if that is empty.
+            The response of `call`, or None if that is empty.
         """
         if request.ByteSize() <= _MAX_WRITE_BYTES and ClusterLevel.known(self.level).batches_writes:
             write = pb.Write(**{kind: request})
@@ -65,12 +70,10 @@ class MetadataCalls:
                 raise from_status(status_pb2.Status.FromString(result.error))
             if not result.is_too_large:
                 return getattr(result, kind, None)
-        return await call_unary(method, request, deadline_s=deadline_s)
+        return await call.within(deadline_s).send(request)
 
 
 async def _send(
-    method: Any, writes: Sequence[pb.Write], *, may_wait: bool
+    metadata: MetadataServiceClient, writes: Sequence[pb.Write], *, may_wait: bool
 ) -> Sequence[pb.WriteResult]:
-    request = pb.WriteBatchRequest(writes=writes, may_wait=may_wait)
-    response: pb.WriteBatchResponse = await call_unary(method, request, deadline_s=DEADLINE_S)
-    return response.results
+    return (await metadata.write_batch(writes=writes, may_wait=may_wait)).results

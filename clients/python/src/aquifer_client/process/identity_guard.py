@@ -5,17 +5,15 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from typing import Final
 
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import DescribeClocksRequest
-from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER, cluster_of, mismatch
 from aquifer_core.errors import AquiferError
 from aquifer_core.runtime.gathered import RequestBatcher
-
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.request_context import despite_outdated_database, untraced
 from aquifer_rpc.server.guard import GuardedCall
+
+from aquifer_client.services.metadata import MetadataServiceClient
 
 _REFRESH_S: Final = 2.0
 _REMEMBERED: Final = 1000
@@ -25,8 +23,7 @@ _MAX_WAITING: Final = 100_000
 async def refresh_identity(source: Channel) -> None:
     """Has a channel learn the identity of its database as it is now. Every role may make this call."""
     with despite_outdated_database(), untraced():
-        method = ClusterMetadataServiceStub(source).DescribeClocks
-        await call_unary(method, DescribeClocksRequest(), retry=False)
+        await MetadataServiceClient(source).describe_clocks.retrying(False)()
 
 
 class IdentityGuard:

@@ -10,21 +10,19 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 import structlog
-from aquifer.metadata.v1.roster_service_pb2 import DescribeRosterRequest, ReportProcessRequest
-from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.roster import RUNNING, STOPPED, Callee, Load, Replica
 from aquifer_core.upgrade.level import is_too_old
-
 from aquifer_rpc.channel import Channel
-from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.convert.health import replica_from_pb, replica_to_pb
 from aquifer_rpc.process.addresses import own_addresses
 from aquifer_rpc.process.load_meter import LoadMeter
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
+
+from aquifer_client.services.metadata import MetadataServiceClient
 
 logger = structlog.get_logger(__name__)
 
@@ -112,9 +110,8 @@ async def known_replicas(metadata: Channel | None) -> list[Replica] | None:
     """Returns the processes that have reported, or None if the roster cannot be read."""
     if metadata is None:
         return []
-    method = RosterServiceStub(metadata).DescribeRoster
     try:
-        roster = await call_unary(method, DescribeRosterRequest(), deadline_s=_DEADLINE_S)
+        roster = await MetadataServiceClient(metadata).describe_roster.within(_DEADLINE_S)()
     except AquiferError as error:
         logger.warning("roster_not_read", error=str(error))
         return None
@@ -122,10 +119,11 @@ async def known_replicas(metadata: Channel | None) -> list[Replica] | None:
 
 
 def _through(metadata: Channel) -> Report:
-    method = RosterServiceStub(metadata).ReportProcess
+    client = MetadataServiceClient(metadata)
 
     async def send(process_id: int, replica: Replica) -> None:
-        request = ReportProcessRequest(process_id=process_id, replica=replica_to_pb(replica))
-        await call_unary(method, request, deadline_s=_DEADLINE_S)
+        await client.report_process.within(_DEADLINE_S)(
+            process_id=process_id, replica=replica_to_pb(replica)
+        )
 
     return send

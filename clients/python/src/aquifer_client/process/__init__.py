@@ -1,0 +1,1 @@
+"""What every process of a cluster settles with the metadata service: presence, time and identity."""

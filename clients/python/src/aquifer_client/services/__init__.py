@@ -1,0 +1,1 @@
+"""One typed client for each service. Every RPC that Python calls is declared here, and nowhere else."""
