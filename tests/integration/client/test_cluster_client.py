@@ -38,6 +38,12 @@ async def test_topics_are_created_seen_changed_and_deleted(
         name="t", num_partitions=2, replication_factor=1, configs={"retention.ms": "1000"}
     )
 
+    [validated] = await client.create_topics([wanted], validate_only=True)
+    assert (validated.reason, validated.topic_id, len(validated.topic.partitions)) == (
+        None,
+        None,
+        2,
+    )
     [created] = await client.create_topics([wanted])
     assert (created.name, created.reason) == ("t", None)
     [grown] = await client.create_partitions({"t": 3})
