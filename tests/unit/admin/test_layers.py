@@ -1,12 +1,12 @@
-"""The rule of the command's layers that an import contract cannot state, because it matches only whole module names."""
+"""The command calls the services only through the typed clients of `aquifer_client`."""
 
 from pathlib import Path
 
 import aquifer_admin
 
 
-def test_only_the_typed_clients_use_grpc_stubs():
+def test_the_command_imports_no_module_with_grpc_stubs():
     root = Path(aquifer_admin.__file__).parent
     users = {path.parent for path in root.rglob("*.py") if "_pb2_grpc" in path.read_text()}
 
-    assert users == {root / "services"}
+    assert users == set()

@@ -9,7 +9,7 @@ async def test_a_later_snapshot_reuses_the_topics_that_have_not_changed(monkeypa
     ids = {name: str(KafkaUuid.random()) for name in ("kept", "moved", "deleted")}
     leaders = dict.fromkeys(ids, 1)
 
-    async def watch(_method, _request):
+    async def watch(_method, _request, _options):
         topics = [
             pb.Topic(name=name, topic_id=ids[name], partitions=[{"leader": leader}])
             for name, leader in leaders.items()
@@ -18,7 +18,7 @@ async def test_a_later_snapshot_reuses_the_topics_that_have_not_changed(monkeypa
 
     options = ConnectionOptions(metadata=("127.0.0.1:1",), manager=(), storage=(), timeout_s=1)
     async with Session(options) as session:
-        monkeypatch.setattr(session.metadata, "read", watch)
+        monkeypatch.setattr(session.metadata, "send_stream", watch)
         before = await session.metadata.snapshot()
         leaders["moved"] = 2
         del leaders["deleted"]
