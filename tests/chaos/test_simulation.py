@@ -1,8 +1,8 @@
-"""CI's sample of the simulation; tests/soak has the whole enumeration."""
+"""CI's sample of the simulation, and its schedules; tests/soak has the whole enumeration."""
 
 import pytest
 from fixtures.runner.starts import count_start
-from simulation.report import needs_linux, simulate
+from simulation.report import Report, needs_linux, simulate
 
 pytestmark = [needs_linux, pytest.mark.timeout(1500)]
 
@@ -19,7 +19,7 @@ def sample(tmp_path_factory):
 def further_runs(tmp_path_factory):
     count_start("clusters", "repeated simulation")
     folder = tmp_path_factory.mktemp("simulation")
-    report = simulate(folder, "sample-1", UNNOTICED_CUT, "--output", folder)
+    report = simulate(folder, "sample-1", UNNOTICED_CUT, "schedules", "--output", folder)
     return {each["name"]: each for each in report.runs}
 
 
@@ -42,3 +42,10 @@ def test_a_stall_and_a_missing_finding_are_reported(further_runs):
         [6, "work stalls although a path exists"],
         [6, "status does not name the cut"],
     ]
+
+
+def test_every_schedule_meets_its_expectations(further_runs):
+    runs = [run for name, run in further_runs.items() if name.startswith("schedules/")]
+    violations = Report(runs, []).violations()
+    assert not violations, "\n".join(violations)
+    assert len(runs) >= 50

@@ -4,7 +4,7 @@ import os
 
 import pytest
 from fixtures.metadata.metadata_service import migrated_template
-from fixtures.metadata.postgres import postgres_server
+from fixtures.metadata.postgres import new_database, postgres_server
 
 
 @pytest.fixture(scope="session")
@@ -18,3 +18,9 @@ def postgres_dsn(tmp_path_factory):
 def metadata_template(postgres_dsn):
     with migrated_template(postgres_dsn) as name:
         yield name
+
+
+@pytest.fixture(scope="session")
+def shared_dsn(postgres_dsn, metadata_template):
+    with new_database(postgres_dsn, metadata_template) as dsn:
+        yield dsn

@@ -1,10 +1,9 @@
-"""GroupStateStore: the in-memory one, and the metadata service on PostgreSQL."""
+"""`GroupStateStore`, as the broker's client and the metadata service on PostgreSQL implement it."""
 
 import asyncio
 from dataclasses import replace
 
 import pytest
-from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_core.cluster_metadata.groups import DeliveryRange, ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -15,15 +14,13 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.errors import ConcurrentUpdateError, PreconditionError
 from aquifer_core.ids import KafkaUuid
-from aquifer_rpc.channel import connect
 
 GROUP = "g\0'"
 
 
-@pytest.fixture(params=["memory", "service"])
-async def metadata(request, cluster_metadata, metadata_server):
-    async with connect(f"127.0.0.1:{metadata_server.port}") as channel:
-        yield cluster_metadata if request.param == "memory" else GrpcClusterMetadata(channel)
+@pytest.fixture
+def metadata(cluster_metadata):
+    return cluster_metadata
 
 
 @pytest.fixture

@@ -18,6 +18,7 @@ CAPABILITIES = {
     "DeleteRecords": "e2e/test_delete_records records_below_an_offset",
     "deletion": "e2e/test_delete_topic the_bucket_has_nothing",
     "conversion, compaction and the trash": "chaos/test_simulation the_rules_hold",
+    "replication and WAL deletion under faults": "chaos/test_simulation every_schedule",
     "consumer groups": "e2e/test_consumer_groups a_group_shares",
     "share groups": "differential/test_group_protocols share_delivery",
     "transactions": "differential/test_transactions transaction_lifecycle",

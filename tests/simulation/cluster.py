@@ -251,7 +251,7 @@ class Cluster:
                 "durable": self.layout.is_durable,
             }
             settings = MetadataSettings(
-                **common, database=database, cluster=timers, **self.options["metadata"]
+                **common, database=database, **{"cluster": timers} | self.options["metadata"]
             )
             return metadata.running_server(settings)
         if role_of(name) == "storage":
@@ -273,8 +273,7 @@ class Cluster:
                 data_dir=self.folder(name),
                 metadata=defaults.metadata.model_copy(update=to_metadata),
                 storage=defaults.storage.model_copy(update=to_storage),
-                **_MANAGER_TIMERS,
-                **self.options["manager"],
+                **_MANAGER_TIMERS | self.options["manager"],
             )
         )
 
@@ -291,7 +290,7 @@ class Cluster:
         if self.is_source:
             return properties | _ACLS
         return properties | {
-            "remote.log.storage.enable": "true",
+            "remote.log.storage.enable": properties.get("remote.log.storage.enable", "true"),
             "remote.log.storage.manager.class.name": "aquifer_client.GrpcRemoteStorageManager",
             "remote.log.storage.endpoints": self.endpoints("storage"),
             "remote.log.metadata.manager.class.name": "aquifer_client.GrpcRemoteLogMetadataManager",

@@ -1,5 +1,6 @@
 """What a run is going to do."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 ANY = "?"
@@ -19,6 +20,7 @@ class Plan:
         interruption: How the commands of events are interrupted.
         repeats: An operation that a life has taken before uses the same arguments again.
         cuts: The cuts of the network that follow the rounds, one at a time.
+        schedule: A function of `schedules`, which runs in place of all that.
     """
 
     layout: str
@@ -32,6 +34,7 @@ class Plan:
     interruption: str | None = None
     repeats: bool = False
     cuts: tuple = ()
+    schedule: Callable | None = None
 
 
 def in_runs(scripts, size=LIVES_PER_RUN):

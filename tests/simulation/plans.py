@@ -27,6 +27,8 @@ from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import absent_disks, events, links, records, registry, settings, trash  # noqa: F401
 from simulation.plan import ANY, LIVES_PER_RUN, Plan, in_runs
+from simulation.schedules import diskless_reads, diskless_writes, replication, wal_deletion  # noqa: F401
+from simulation.schedules.stage import SCHEDULES
 from simulation.states import STATES
 
 OPERATIONS, EVENTS = registry.paired(registry.OPERATIONS), registry.paired(registry.EVENTS)
@@ -333,8 +335,19 @@ _KINDS = _ENUMERATION | {
 }
 
 
+def _schedules(prefix):
+    """Returns the names and plans of the schedules whose names begin with a prefix."""
+    names = [prefix] if prefix in SCHEDULES else [e for e in SCHEDULES if e.startswith(prefix)]
+    if not names:
+        raise ValueError(f"no schedule's name begins with {prefix!r}")
+    return [(f"schedules/{name}", Plan(layout="disks", schedule=SCHEDULES[name])) for name in names]
+
+
 def chosen(names, seed):
-    """Returns names and plans. A given name is that of a run, a kind of runs, `enumeration` or a scenario."""
+    """Returns names and plans.
+
+    A given name is that of a run or a kind of runs, `enumeration`, `schedules`, or a scenario.
+    """
     found = []
     for name in itertools.chain(
         *(_ENUMERATION if each == "enumeration" else [each] for each in names)
@@ -343,6 +356,8 @@ def chosen(names, seed):
             runs = enumerate(_KINDS[kind](random.Random(f"{kind} {seed}")))
             named = {f"{kind}-{number}": plan for number, plan in runs}
             found += named.items() if name == kind else [(name, named[name])]
+        elif name.partition("/")[0] == "schedules":
+            found += _schedules(name.partition("/")[2])
         else:
             found.append((name, scenario(name)))
     return found

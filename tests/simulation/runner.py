@@ -28,6 +28,7 @@ from simulation.machine.world import world
 from simulation.planted.bugs import BUGS
 from simulation.planted.planting import BugReported
 from simulation.report import Report, Violation
+from simulation.schedules.stage import Stage
 from simulation.site import Site
 from simulation.users.client import used_apis
 
@@ -73,6 +74,12 @@ def _file_name(name, _plan, bug):
     return re.sub(r"\W+", "-", f"{bug.name} {name}" if bug else name)[:100]
 
 
+def _site_of(plan):
+    if plan.schedule:
+        return Stage()
+    return KafkaSite(plan) if plan.layout == KAFKA else Site(plan)
+
+
 def _play(name, plan, bug, arguments, root):
     """Plays a run in this process, which is of no use afterwards, and returns its result."""
     signal.alarm(_MAX_RUN_S)
@@ -86,10 +93,10 @@ def _play(name, plan, bug, arguments, root):
     sites = []
 
     async def main():
-        sites.append(KafkaSite(plan) if plan.layout == KAFKA else Site(plan))
+        sites.append(_site_of(plan))
         if bug:
             bug.stop_when_reported(sites[0])
-        await rounds.play(sites[0], plan)
+        await (sites[0].play(plan.schedule) if plan.schedule else rounds.play(sites[0], plan))
 
     try:
         world.run(main(), f"{name} {arguments.seed}", root)

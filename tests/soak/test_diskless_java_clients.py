@@ -11,7 +11,7 @@ from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import in_thread
 
 
-async def test_console_clients_stay_in_their_zones(kafka_installation, tmp_path):
+async def test_console_clients_stay_in_their_zones(kafka_installation, tmp_path, cluster_metadata):
     """DL-51."""
     lines = b"".join(b"record %d\n" % number for number in range(5000))
 
@@ -26,7 +26,7 @@ async def test_console_clients_stay_in_their_zones(kafka_installation, tmp_path)
         )
         return await in_thread(partial(subprocess.check_output, command, input=lines, timeout=120))
 
-    async with DisklessBrokers(tmp_path) as cluster:
+    async with DisklessBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.open()
         await cluster.create(1, 2, 3, diskless_enable="true", diskless_mode="leader")
         await run("ConsoleProducer", "z2")

@@ -1,11 +1,16 @@
-"""A longer run of the diskless simulation."""
+"""Longer runs of one schedule of the simulation."""
 
 import pytest
-from fixtures.broker.diskless_simulation import alternate_brokers, simulate_diskless
+from simulation.report import needs_linux, simulate
 
-pytestmark = pytest.mark.timeout(3600)
+pytestmark = [needs_linux, pytest.mark.timeout(3600)]
+
+SCHEDULE = "schedules/producer_alternating_brokers_is_never_rejected"
 
 
-def test_producer_alternating_brokers_keeps_its_order(tmp_path):
+@pytest.mark.parametrize("seed", range(10))
+def test_producer_alternating_brokers_keeps_its_order(tmp_path, monkeypatch, seed):
     """DL-14."""
-    simulate_diskless(tmp_path, lambda cluster: alternate_brokers(cluster, 100_000))
+    monkeypatch.setenv("AQUIFER_SOAK_BATCHES", "10000")
+    report = simulate(tmp_path, SCHEDULE, f"--seed={seed}")
+    assert not report.violations(), "\n".join(report.violations())

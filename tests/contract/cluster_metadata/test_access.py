@@ -92,8 +92,7 @@ async def test_a_version_from_the_future_suspends_the_state_for_all(metadata):
     assert (await store.sync(0, cached=False)).suspended
 
 
-async def test_a_broker_without_an_authorizer_does_not_join_a_cluster_with_acls(service_metadata):
-    metadata = service_metadata
+async def test_a_broker_without_an_authorizer_does_not_join_a_cluster_with_acls(metadata):
     await register(metadata, 1, features=(Guard.NOBODY,))
     await metadata.access.alter(AccessChange(added_acls=[READ]))
     with pytest.raises(InvalidConfigurationError, match=r"set authorizer\.class\.name"):

@@ -11,7 +11,6 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.cluster_steps import (
     configure,
     create,
@@ -80,8 +79,6 @@ async def test_only_the_holder_ends_a_lease_and_the_next_has_a_higher_epoch(meta
 async def test_an_expired_lease_ends_leadership_and_a_claim_runs_out(metadata):
     epochs = await register(metadata, 1)
     await create(metadata, (1,))
-    if isinstance(metadata, InMemoryClusterMetadata):
-        await metadata.expire(1)
 
     async def is_leaderless():
         return (await stored_partition(metadata)).leader == NO_LEADER

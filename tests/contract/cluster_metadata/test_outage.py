@@ -19,13 +19,7 @@ from fixtures.broker.cluster_steps import coordinated_by, new_process
 
 
 @pytest.fixture
-def memory_metadata(memory_metadata):
-    memory_metadata.available = False
-    return memory_metadata
-
-
-@pytest.fixture
-async def service_metadata():
+async def metadata():
     with hold_port() as port:
         async with connect(
             f"127.0.0.1:{port.number}", settings=GrpcClientSettings(max_attempts=1)

@@ -40,10 +40,9 @@ async def test_a_snapshot_is_followed_by_deltas_that_name_only_what_changed(meta
         await stop(metadata, 2)
         assert await delta() == ({2: False}, (), (), {})
 
-        # A service of release 0.4.0 sends a snapshot for this, as the fake does.
         await metadata.remove_broker(2)
         update = await next_change(updates, versions[-1])
-        assert update.removed_broker_ids == (2,) or update == await snapshot(metadata)
+        assert update.removed_broker_ids == (2,)
 
 
 async def test_a_resumed_watch_catches_up_and_then_sends_heartbeats(metadata):

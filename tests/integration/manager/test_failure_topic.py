@@ -64,8 +64,8 @@ async def published(topic):
 
 
 @pytest.mark.parametrize("ids", [[1, 2], [1, 2, 3]], ids=["two", "three"])
-async def test_the_topic_has_a_replica_on_each_of_a_few_brokers(tmp_path, ids):
-    async with ReplicatedBrokers(tmp_path) as brokers:
+async def test_the_topic_has_a_replica_on_each_of_a_few_brokers(tmp_path, cluster_metadata, ids):
+    async with ReplicatedBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.start(*ids)
         servers = bootstrap(brokers.nodes[ids[-1]])
         async with KafkaFailureTopic(servers, TOPIC) as topic:

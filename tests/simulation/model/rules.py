@@ -9,7 +9,7 @@ from aquifer_core.formats.batches.records import Record as Read
 from simulation.model import excuses
 from simulation.model.ledger import Fate, Fetched, Group, Log, Medium, Record, Survey, token_of
 
-RECORDS, GROUPS, TRUTH, ERASURE, STATUS, PATHS = range(1, 7)
+RECORDS, GROUPS, TRUTH, ERASURE, STATUS, PATHS, SCHEDULES = range(1, 8)
 LOST = "a record is lost"
 DESTROYED = "a disaster has destroyed records"
 NOT_RESTORED = "a deleted record cannot be restored"

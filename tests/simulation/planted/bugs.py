@@ -1,5 +1,6 @@
 """The planted bugs. Many resemble a fault that the changelog lists under "Data safety"."""
 
+from simulation.planted import in_schedules
 from simulation.planted.planting import Bug
 
 _OLD_DISKS = "disks/single_replica+single_replica/roll_back_disks,-,produce,produce,roll_back_disks,-,produce"
@@ -11,6 +12,7 @@ _RESTORED_SOURCE = "stateless/linked/restore_source,-,promote_on_word"
 _CUT_OFF_BROKER = "stateless+zones/cuts/broker.to.all-storage"
 
 BUGS = (
+    *in_schedules.BUGS,
     Bug(
         name="rebuild-drops-wal-files",
         description="A rebuild after a lost region leaves out batches whose WAL files have survived.",

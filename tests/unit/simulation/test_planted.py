@@ -20,7 +20,7 @@ def test_a_bug_changes_a_function_of_the_product(name):
 
 def test_each_rule_has_several_bugs():
     counts = Counter(each.rule for each in BUGS)
-    assert sorted(counts) == [1, 2, 3, 4, 5, 6]
+    assert sorted(counts) == [1, 2, 3, 4, 5, 6, 7]
     assert min(counts.values()) >= 2
     assert len(BY_NAME) == len(BUGS) >= 20
 

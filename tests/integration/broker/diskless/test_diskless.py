@@ -28,10 +28,10 @@ OK = ErrorCode.none
 
 
 @pytest.fixture
-async def cluster(tmp_path, request, monkeypatch):
+async def cluster(tmp_path, cluster_metadata, request, monkeypatch):
     # Even the few bytes of these tests go to files.
     monkeypatch.setattr("aquifer_broker.diskless.reads.cache._MEMORY_BYTES", 0)
-    async with DisklessBrokers(tmp_path) as brokers:
+    async with DisklessBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.open(getattr(request, "param", 3))
         yield brokers
 
@@ -193,6 +193,7 @@ async def test_stock_clients_follow_switches_both_ways_within_one_leader_epoch(c
         with closing(consumer):
             return list(takewhile(b"end".__ne__, (each.value for each in consumer)))
 
+    assert await cluster.alter("diskless.mode", "leader") is OK
     reading = asyncio.create_task(in_thread(read_to_end))
     for setting in ("false", "true", "false", "true", None):
         assert await cluster.alter("diskless.enable", setting) is OK

@@ -18,14 +18,14 @@ pytestmark = pytest.mark.wide
 _ON_SMALL_DISK = 'mount -t tmpfs -o size="$1" tmpfs "$2" && shift 2 && exec "$@"'
 
 
-def test_a_classic_topic_can_fill_the_disk_that_the_cache_was_using(tmp_path):
+def test_a_classic_topic_can_fill_the_disk_that_the_cache_was_using(tmp_path, shared_dsn):
     (tmp_path / "1").mkdir()
     private = ["unshare", "-Urm", "sh", "-c", _ON_SMALL_DISK, "sh", str(DISK_BYTES), tmp_path / "1"]
     if subprocess.run(["env", *private, "true"], capture_output=True, check=False).returncode:
         pytest.skip("needs unprivileged user namespaces to mount a small file system")
 
     done = subprocess.run(
-        [*private, sys.executable, "-m", "fixtures.faults.small_disk", tmp_path],
+        [*private, sys.executable, "-m", "fixtures.faults.small_disk", tmp_path, shared_dsn],
         cwd=Path(__file__).parents[3],
         capture_output=True,
         text=True,
@@ -37,10 +37,10 @@ def test_a_classic_topic_can_fill_the_disk_that_the_cache_was_using(tmp_path):
 
 
 @pytest.fixture
-async def cluster(tmp_path, monkeypatch):
+async def cluster(tmp_path, cluster_metadata, monkeypatch):
     # Even the few bytes of these tests go to files.
     monkeypatch.setattr("aquifer_broker.diskless.reads.cache._MEMORY_BYTES", 0)
-    async with DisklessBrokers(tmp_path) as brokers:
+    async with DisklessBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.open(1)
         yield brokers
 

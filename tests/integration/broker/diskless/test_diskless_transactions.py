@@ -15,8 +15,8 @@ from kio.schema.errors import ErrorCode
 
 
 @pytest.fixture
-async def cluster(tmp_path):
-    async with DisklessBrokers(tmp_path) as brokers:
+async def cluster(tmp_path, cluster_metadata):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.open()
         yield brokers
 

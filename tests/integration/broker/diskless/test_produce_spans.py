@@ -19,8 +19,8 @@ THREE = client_batch(3)
 
 
 @pytest.fixture
-async def cluster(tmp_path):
-    async with DisklessBrokers(tmp_path) as brokers:
+async def cluster(tmp_path, cluster_metadata):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.open(1)
         yield brokers
 

@@ -28,8 +28,8 @@ def stop_time(node):
 
 
 @pytest.fixture
-async def cluster(tmp_path):
-    async with ReplicatedBrokers(tmp_path) as brokers:
+async def cluster(tmp_path, cluster_metadata):
+    async with ReplicatedBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.start(1)
         yield brokers
 
@@ -158,8 +158,10 @@ async def test_a_throttled_share_fetch_acknowledges_and_acquires_nothing(cluster
     assert await share_fetch(2) == ([(1, 1)], 0)
 
 
-async def test_diskless_and_tiered_traffic_counts_and_that_of_brokers_does_not(tmp_path):
-    async with DisklessBrokers(tmp_path) as cluster:
+async def test_diskless_and_tiered_traffic_counts_and_that_of_brokers_does_not(
+    tmp_path, cluster_metadata
+):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.open(2)
         topic = await cluster.create(
             1, 2, diskless_enable="true", diskless_mode="leader", min_insync_replicas="2"

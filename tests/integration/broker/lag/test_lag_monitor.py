@@ -91,8 +91,10 @@ async def test_share_lag_is_the_one_that_is_described(node_cluster):
     assert await measured(monitor_of(node_cluster.any, LagKind.SHARE)) == [{G: 5}]
 
 
-async def test_records_count_once_committed_and_a_new_leader_waits_until_it_knows_them(tmp_path):
-    async with ReplicatedBrokers(tmp_path) as brokers:
+async def test_records_count_once_committed_and_a_new_leader_waits_until_it_knows_them(
+    tmp_path, cluster_metadata
+):
+    async with ReplicatedBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.start(1)
         await brokers.register_silent(2)
         topic = await brokers.create(1, 2)
@@ -108,8 +110,10 @@ async def test_records_count_once_committed_and_a_new_leader_waits_until_it_know
         assert await measured(monitor) == [{}]
 
 
-async def test_diskless_records_written_through_another_broker_count_at_the_leader(tmp_path):
-    async with DisklessBrokers(tmp_path) as brokers:
+async def test_diskless_records_written_through_another_broker_count_at_the_leader(
+    tmp_path, cluster_metadata
+):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.open(brokers=2)
         await brokers.create(1, diskless_enable="true", diskless_mode="leader")
         assert not (await (await brokers.connect(2)).produce(client_batch(10))).error_code

@@ -11,8 +11,8 @@ from fixtures.polling import eventually
 
 
 @pytest.fixture
-async def cluster(tmp_path):
-    async with ReplicatedBrokers(tmp_path) as cluster:
+async def cluster(tmp_path, cluster_metadata):
+    async with ReplicatedBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.start(1, 2, 3, log_cleaner_backoff_ms="50")
         yield cluster
 

@@ -11,6 +11,7 @@ from aquifer_broker.peers.messages import REQUEST_HEADER, RequestKind
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.topology import INTER_BROKER_ENDPOINT
 from confluent_kafka import Producer
+from fixtures.broker.cluster_steps import stop, stored_broker, stored_partition
 from fixtures.broker.logs import client_batch
 from fixtures.broker.node import bootstrap
 from fixtures.broker.replicated_brokers import (
@@ -27,8 +28,8 @@ OK = ErrorCode.none
 
 
 @pytest.fixture
-async def cluster(tmp_path):
-    async with ReplicatedBrokers(tmp_path) as brokers:
+async def cluster(tmp_path, cluster_metadata):
+    async with ReplicatedBrokers(tmp_path, cluster_metadata) as brokers:
         yield brokers
 
 
@@ -54,7 +55,7 @@ async def test_produces_are_pipelined_and_answered_in_order(cluster):
     await eventually(lambda: cluster.log(1).log_end_offset == 3)
     assert cluster.log(1).high_watermark == 0
 
-    await cluster.metadata.expire(2)
+    await stop(cluster.metadata, 2)
 
     responses = [await receive_produce(topic) for _ in range(4)]
     assert responses == [(OK, 0), (OK, 1), (ErrorCode.invalid_required_acks, -1), (OK, 2)]
@@ -70,7 +71,7 @@ async def test_deposed_leader_fails_pending_produces(cluster):
     await send_produce(topic, client_batch())
     await eventually(lambda: cluster.log(1).log_end_offset == 2)
 
-    await cluster.metadata.expire(1)
+    await stop(cluster.metadata, 1)
 
     assert await receive_produce(topic) == (ErrorCode.not_leader_or_follower, -1)
 
@@ -81,7 +82,7 @@ async def test_nothing_is_committed_below_min_insync_replicas(cluster):
     topic = await cluster.create(1, 2, min_insync_replicas="2")
     await send_produce(topic, client_batch())
     await eventually(lambda: cluster.log(1).log_end_offset == 1)
-    await cluster.metadata.expire(2)
+    await stop(cluster.metadata, 2)
 
     assert await receive_produce(topic) == (ErrorCode.not_enough_replicas_after_append, -1)
     assert await produce(topic, client_batch()) == (ErrorCode.not_enough_replicas, -1)
@@ -114,7 +115,7 @@ async def test_lagging_follower_leaves_the_isr(cluster):
     await cluster.register_silent(2)
     topic = await cluster.create(1, 2)
     assert await produce(topic, client_batch()) == (OK, 0)
-    assert cluster.metadata.topics["t"].partitions[0].isr == (1,)
+    assert (await stored_partition(cluster.metadata)).isr == (1,)
 
 
 async def test_librdkafka_resumes_after_every_lease_has_expired(cluster):
@@ -124,10 +125,10 @@ async def test_librdkafka_resumes_after_every_lease_has_expired(cluster):
     producer.produce("t", b"before")
     assert await asyncio.to_thread(producer.flush, 60) == 0
 
-    await cluster.metadata.expire(1)
+    await stop(cluster.metadata, 1)
     await eventually(lambda: not cluster.partition(1).is_leader)
     described = await asyncio.to_thread(producer.list_topics, "t", 60)
-    await cluster.metadata.register_broker(cluster.metadata.brokers[1])
+    await cluster.metadata.register_broker(await stored_broker(cluster.metadata, 1))
 
     producer.produce("t", b"after")
     assert await asyncio.to_thread(producer.flush, 60) == 0
@@ -155,7 +156,7 @@ async def test_former_leader_truncates_what_was_not_replicated(cluster):
 async def test_intact_isr_works_while_metadata_is_unavailable(cluster):
     await cluster.start(1, 2, 3)
     topic = await cluster.create(1, 2, 3, min_insync_replicas="3")
-    await cluster.metadata.go_away()
+    cluster.metadata.available = False
     await eventually(lambda: cluster.metadata.refused_calls >= 3)
 
     request = {"transactional_id": None, "transaction_timeout": datetime.timedelta(0)}
@@ -171,7 +172,10 @@ async def test_clients_cannot_act_as_brokers(cluster, listener):
     await cluster.register_silent(2)
     await produce(await cluster.create(1, 2), client_batch(), acks=1)
     topic = await cluster.connect(1, listener)
-    state = {"replica_id": 2, "replica_epoch": cluster.metadata.brokers[2].broker_epoch}
+    state = {
+        "replica_id": 2,
+        "replica_epoch": (await stored_broker(cluster.metadata, 2)).broker_epoch,
+    }
 
     for result in (
         await topic.fetch(0, replica_id=2),
@@ -263,7 +267,7 @@ async def test_batches_behind_a_refused_one_are_retriable_until_the_gap_is_real(
     await cluster.start(1)
     await cluster.register_silent(2)
     topic = await cluster.create(1, 2, min_insync_replicas="2")
-    await cluster.metadata.expire(2)
+    await stop(cluster.metadata, 2)
     refused = ErrorCode.not_enough_replicas
 
     async def send(sequence, acks=1):

@@ -194,8 +194,10 @@ async def test_an_unclean_leader_gets_the_outcome_from_another_brokers_coordinat
     assert await read_committed(cluster.bootstrap, "t") == []
 
 
-async def test_a_diskless_batch_follows_the_restored_marker(tmp_path, no_background_check):
-    async with DisklessBrokers(tmp_path) as cluster:
+async def test_a_diskless_batch_follows_the_restored_marker(
+    tmp_path, cluster_metadata, no_background_check
+):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.open(2)
         await cluster.create(1, diskless_enable="true", diskless_mode="leader")
         producer = WireProducer(cluster.nodes[2].port("PLAINTEXT"), id_coordinated_by(2, (1, 2)))

@@ -35,17 +35,11 @@ async def new_producer(node, key="x\0'", protocol=1, **options):
 
 
 @pytest.fixture
-async def postgres_broker(tmp_path, metadata_server):
+async def node(tmp_path, metadata_server):
     cluster = NodeCluster(tmp_path, metadata_server.port)
     await cluster.start(1)
     yield cluster.any
     await cluster.stop(1)
-
-
-@pytest.fixture(params=["broker", "postgres_broker"])
-def node(request):
-    """A broker on each implementation of the transaction log."""
-    return request.getfixturevalue(request.param)
 
 
 async def test_librdkafka_commits_aborts_and_is_fenced_across_brokers(node_cluster):
@@ -220,8 +214,7 @@ async def test_an_exhausted_epoch_moves_to_a_new_producer_id(broker, cluster_met
     assert await read_committed(bootstrap(broker), "t") == [b"a"]
 
 
-async def test_a_recreated_topic_gets_neither_marker_nor_offset(postgres_broker):
-    node = postgres_broker
+async def test_a_recreated_topic_gets_neither_marker_nor_offset(node):
     await create(node, "t", 1)
     producer = await new_producer(node)
     await producer.send("t", b"a")

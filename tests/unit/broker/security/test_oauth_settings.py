@@ -1,11 +1,14 @@
 """Kafka's settings for OAUTHBEARER are honoured, reported as unused, or stop the start."""
 
 from contextlib import AsyncExitStack
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.security.components import Security
+from aquifer_core.cluster_metadata.access import AccessState
 from aquifer_core.errors import InvalidConfigurationError
 from fixtures.broker.node import broker_properties
 from fixtures.clients.bearer_login import OAUTH_MODULE, PACKAGE, oauth_properties
@@ -64,22 +67,23 @@ def test_the_longest_prefix_applies(valid):
     assert config.security.mechanism == "PLAIN"
 
 
-async def warnings_of(properties, cluster_metadata):
+async def warnings_of(properties):
+    store = SimpleNamespace(sync=AsyncMock(return_value=AccessState(version=1, suspended=False)))
     with capture_logs() as logs:
         async with AsyncExitStack() as running:
             security = Security(BrokerConfig.parse(properties))
-            await security.start(running, cluster_metadata.access, ClusterView())
+            await security.start(running, store, ClusterView())
     return str([each for each in logs if each["event"] == "key_without_effect"])
 
 
-async def test_the_settings_for_a_brokers_own_token_are_reported(valid, cluster_metadata):
+async def test_the_settings_for_a_brokers_own_token_are_reported(valid):
     login = {
         f"{MECHANISM}sasl.login.callback.handler.class": f"{PACKAGE}.OAuthBearerLoginCallbackHandler",
         "sasl.oauthbearer.token.endpoint.url": "https://login.example.com/token",
         f"{LISTENER}sasl.oauthbearer.client.credentials.client.secret": "s3cret",
     }
     jaas = {JAAS: f'{OAUTH_MODULE} clientId="broker" clientSecret="s3cret";'}
-    warnings = await warnings_of(valid | login | jaas, cluster_metadata)
+    warnings = await warnings_of(valid | login | jaas)
     assert all(each in warnings for each in (*login, "clientSecret"))
     assert "s3cret" not in warnings
     assert URL not in warnings
@@ -92,7 +96,7 @@ async def test_the_settings_for_a_brokers_own_token_are_reported(valid, cluster_
         {"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT"},
     ],
 )
-async def test_settings_without_the_mechanism_are_reported(valid, cluster_metadata, change):
-    warnings = await warnings_of(valid | change, cluster_metadata)
+async def test_settings_without_the_mechanism_are_reported(valid, change):
+    warnings = await warnings_of(valid | change)
     assert URL in warnings
     assert "sasl.oauthbearer.expected.audience" in warnings

@@ -63,7 +63,7 @@ def test_an_unsupported_setting_is_named_without_its_secret(tmp_path, key, value
     assert "s3cret" not in f"{raised.value} {raised.value.metadata}"
 
 
-async def test_keys_of_an_unused_layer_only_cause_a_warning(tmp_path, cluster_metadata):
+async def test_keys_of_an_unused_layer_only_cause_a_warning(tmp_path):
     unused = {
         "ssl.keystore.type": "JKS",
         "sasl.kerberos.service.name": "kafka",
@@ -71,7 +71,7 @@ async def test_keys_of_an_unused_layer_only_cause_a_warning(tmp_path, cluster_me
     }
     config = BrokerConfig.parse(broker_properties(tmp_path) | unused)
     with capture_logs() as logs:
-        await Security(config).start(AsyncExitStack(), cluster_metadata.access, ClusterView())
+        await Security(config).start(AsyncExitStack(), None, ClusterView())
     assert {each["event"] for each in logs} == {"key_without_effect"}
 
 

@@ -3,7 +3,6 @@
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.bounds.access import ACCESS_NAME
-from aquifer_core.cluster_metadata.quotas import QuotaState
 from aquifer_standalone.kafka.tools import KafkaTools
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_quotas import alter_quotas, alteration, describe_quotas, set_quota
@@ -60,9 +59,10 @@ async def test_quotas_stay_in_force_without_metadata_and_follow_it_back_in_time(
     assert await describe_quotas(wire) == {"user=alice": {"producer_byte_rate": 1}}
     assert broker.services.quotas.produce.quotas
 
-    cluster_metadata.access.quotas = QuotaState(version=0, quotas={})
+    await cluster_metadata.rewrite(
+        "WITH lost AS (DELETE FROM client_quota) UPDATE cluster SET quota_version = 0"
+    )
     cluster_metadata.available = True
-    await cluster_metadata._bump()
     await eventually(lambda: not broker.services.quotas.produce.quotas)
 
 

@@ -16,12 +16,13 @@ from confluent_kafka.admin import (
     ConfigSource,
     ResourceType,
 )
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
+from fixtures.broker.cluster_steps import snapshot, stored_topic
 from fixtures.broker.logs import client_batch
 from fixtures.broker.node import StartBroker, bootstrap
 from fixtures.clients.kafka_clients import create_topic, in_thread
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
+from fixtures.metadata.cluster_port import ClusterPort
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
 
@@ -172,7 +173,7 @@ async def test_settings_of_unknown_resource_are_rejected(broker: BrokerNode) -> 
 
 
 async def test_invalid_broker_setting_does_not_disable_others(
-    broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata
+    broker: BrokerNode, cluster_metadata: ClusterPort
 ) -> None:
     address = bootstrap(broker)
     await in_thread(lambda: alter(address, "1", ("log.retention.ms", "5000", SET), broker=True))
@@ -218,7 +219,7 @@ async def test_tiering_rate_limits_are_dynamic(broker: BrokerNode, kind: str) ->
     ],
 )
 async def test_manager_setting_is_rejected_with_its_proper_location(
-    broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata, key: str, instead: str
+    broker: BrokerNode, cluster_metadata: ClusterPort, key: str, instead: str
 ) -> None:
     """An operator who resizes the cache would wait in vain for what was reported as done."""
     code, message = await alter_brokers(broker, "", **{key: "100"})
@@ -233,7 +234,7 @@ async def test_manager_setting_is_rejected_with_its_proper_location(
     delete = AlterConfigOpType.DELETE
     changes = [(each.key, None, delete) for each in stored]
     await in_thread(lambda: alter(bootstrap(broker), "1", *changes, broker=True))
-    assert cluster_metadata.broker_configs["1"] == {}
+    assert not (await snapshot(cluster_metadata)).broker_configs.get("1")
 
 
 async def test_settings_of_a_broker_that_does_not_exist_are_refused(broker: BrokerNode) -> None:
@@ -256,7 +257,7 @@ async def test_local_retention_of_an_untiered_topic_does_not_block_other_changes
 
 
 async def test_a_default_of_compaction_leaves_tiered_topics_tiered(
-    broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata
+    broker: BrokerNode, cluster_metadata: ClusterPort
 ) -> None:
     """Ending the tiering of a topic moves its log start, and what is remote would be gone with it."""
     tiered = NewTopic(
@@ -308,7 +309,7 @@ async def test_dynamic_settings_are_not_shown_as_those_of_the_file(
 
 
 async def test_dynamic_retention_applies_from_startup(
-    start_broker: StartBroker, cluster_metadata: InMemoryClusterMetadata
+    start_broker: StartBroker, cluster_metadata: ClusterPort
 ) -> None:
     """Logs are opened while retention already runs, and a dynamic setting counts from the first of them on."""
     forever = ConfigChange(key="log.retention.ms", value="-1")
@@ -383,7 +384,7 @@ async def test_replacing_all_configs_keeps_expiration_paused(broker, cluster_met
     resource = {"resource_type": 2, "resource_name": "t", "configs": configs}
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
         await wire.ask(ApiKey.ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False})
-    assert cluster_metadata.topics["t"].configs == {
+    assert (await stored_topic(cluster_metadata)).configs == {
         "aquifer.expiration.paused": "true",
         "segment.ms": "60000",
     }

@@ -1,7 +1,7 @@
 """Tools that reconcile or mirror topic configs."""
 
 import itertools
-from dataclasses import replace
+import json
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
@@ -10,6 +10,7 @@ from aquifer_core.config.declared import requested_configs
 from aquifer_core.config.topic import diskless_mode
 from fixtures.apache_kafka.differential import TIMEOUT, new_topic
 from fixtures.apache_kafka.mirror_maker import documented_exclusions, sync_changes
+from fixtures.broker.cluster_steps import stored_topic, stored_topics
 from fixtures.broker.diskless_brokers import DisklessBrokers
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
@@ -33,20 +34,20 @@ class Tool:
         return created
 
     async def settle(self):
-        view, topics = self.cluster.nodes[1].view, self.cluster.metadata.topics
+        view, topics = self.cluster.nodes[1].view, await stored_topics(self.cluster.metadata)
         await eventually(
             lambda: all(view.topic(name).configs == each.configs for name, each in topics.items())
         )
 
     async def store(self, topic, configs):
         """Replaces the stored configs, as an earlier release or a recovery wrote them."""
-        metadata = self.cluster.metadata
-        metadata.topics[topic] = replace(metadata.topics[topic], configs=configs)
-        await metadata._publish()
+        await self.cluster.metadata.rewrite(
+            "UPDATE topic SET configs = %s WHERE name = %s", (json.dumps(configs), topic)
+        )
         await self.settle()
 
-    def stored(self, topic):
-        return self.cluster.metadata.topics[topic].configs
+    async def stored(self, topic):
+        return (await stored_topic(self.cluster.metadata, topic)).configs
 
     async def describe(self, topic):
         resource = {"resource_type": 2, "resource_name": topic, "configuration_keys": None}
@@ -82,8 +83,9 @@ def entries(described):
 
 
 @pytest.fixture
-async def tool(tmp_path):
-    async with DisklessBrokers(tmp_path) as cluster:
+async def tool(tmp_path, cluster_metadata):
+    await cluster_metadata.allow_coordinated_topics()
+    async with DisklessBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.open(brokers=1)
         async with KafkaWire(cluster.nodes[1].port("PLAINTEXT")) as wire:
             yield Tool(cluster, wire)
@@ -109,7 +111,7 @@ async def test_one_round_leaves_no_difference_and_the_topic_tiered(tool, api):
     for declared in itertools.chain(*itertools.permutations(declarations, 2)):
         assert not (await tool.reconcile("t", declared, api)).error_code
         assert await tool.own("t") == declared
-        assert tool.stored("t")[TIERING] == "true"
+        assert (await tool.stored("t"))[TIERING] == "true"
     refused = await tool.reconcile("t", {TIERING: "false"} | DELETES, api)
     assert "is or was diskless" in refused.error_message
 
@@ -132,7 +134,7 @@ async def test_topics_of_earlier_releases_converge(tool, api):
             await tool.store("t", stored)
             assert not (await tool.reconcile("t", declared, api)).error_code
             assert await tool.own("t") == declared
-            assert tool.stored("t")[TIERING] == "true"
+            assert (await tool.stored("t"))[TIERING] == "true"
 
 
 @either_api
@@ -146,7 +148,7 @@ async def test_configs_that_are_sent_again_convert_no_topic_of_an_earlier_releas
         if api is ApiKey.INCREMENTAL_ALTER_CONFIGS:
             sent = [each | {"config_operation": 0} for each in sent]
         assert not (await tool.alter("t", sent, api)).error_code
-        assert diskless_mode(requested_configs(tool.stored("t"))) == "leader"
+        assert diskless_mode(requested_configs(await tool.stored("t"))) == "leader"
 
 
 @either_api
@@ -159,8 +161,8 @@ async def test_a_topic_that_becomes_diskless_is_coordinated_and_shows_no_differe
         assert not (await tool.reconcile(topic, declared, api)).error_code
         assert await tool.own(topic) == declared
         assert ("diskless.mode", "coordinator", DEFAULT) in await tool.entries(topic)
-    assert diskless_mode(tool.stored("new")) == "coordinator"
-    assert conversion_of(tool.stored("old")) is not None
+    assert diskless_mode(await tool.stored("new")) == "coordinator"
+    assert conversion_of(await tool.stored("old")) is not None
 
 
 @either_api
@@ -225,4 +227,4 @@ async def test_syncs_that_keep_the_storage_configs_are_applied(tool):
     ):
         assert not (await tool.alter(topic, changes)).error_code
         assert await tool.own(topic) == kept | synced
-        assert tool.stored(topic)[TIERING] == "true"
+        assert (await tool.stored(topic))[TIERING] == "true"

@@ -4,6 +4,7 @@ from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final, cast
+from unittest.mock import AsyncMock
 
 from aquifer_broker.handlers.admin.records import DeleteRecordsHandler
 from aquifer_broker.handlers.services import BrokerServices
@@ -11,7 +12,6 @@ from aquifer_broker.hosting.partition import Partition
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.pacing import Pace
 from aquifer_core.formats.batches.record_batch import iter_batches
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.logs import client_batch
 from fixtures.broker.tiered_broker import TieredBroker, fill, partition_of, tiered_topic
 from fixtures.polling import eventually
@@ -23,7 +23,7 @@ WAIT_S: Final = 120.0
 async def delete_records(tiered: TieredBroker, offset: int) -> None:
     services = SimpleNamespace(
         view=tiered.view,
-        metadata=InMemoryClusterMetadata(),
+        metadata=SimpleNamespace(await_manifest=AsyncMock()),
         partitions=tiered.partitions,
         logs=tiered.logs,
         remote=tiered.tiering.remote_log,

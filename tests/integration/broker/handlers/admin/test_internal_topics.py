@@ -6,6 +6,7 @@ import pytest
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS, KRAFT_LOG
 from aquifer_core.cluster_metadata.topology import NewTopic
+from fixtures.broker.cluster_steps import stored_topics
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
@@ -48,7 +49,7 @@ async def test_no_request_creates_one(wire, cluster_metadata):
         assert (automatic.error_code, explicit.error_code) == codes
         assert "admin API" in explicit.error_message
         assert (await describe(wire, name, allow_creation=False)).error_code is unknown
-    assert not cluster_metadata.topics
+    assert not await stored_topics(cluster_metadata)
 
 
 async def test_one_from_an_earlier_release_is_served_until_it_is_deleted(
@@ -56,7 +57,9 @@ async def test_one_from_an_earlier_release_is_served_until_it_is_deleted(
 ):
     name = "__share_group_state"
     with monkeypatch.context() as earlier:
-        earlier.setattr("fixtures.broker.cluster_metadata.check_new_name", lambda _: None)
+        earlier.setattr(
+            "aquifer_metadata.adapters.postgres.cluster.topics.check_new_name", lambda _: None
+        )
         await cluster_metadata.create_topics([NewTopic(name=name)])
     await eventually(lambda: broker.services.partitions.get(name, 0))
     found = await describe(wire, name, allow_creation=True)

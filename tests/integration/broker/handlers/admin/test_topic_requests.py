@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.protocol.versions import ApiKey
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
+from fixtures.metadata.cluster_port import ClusterPort
 from kio.schema.errors import ErrorCode
 
 _TIMEOUT: Final = datetime.timedelta(seconds=60)
@@ -41,7 +41,7 @@ async def test_a_topic_is_deleted_by_its_name_or_by_its_id_but_not_by_both(
 
 
 async def test_every_topic_gets_a_result_during_metadata_outage(
-    broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata
+    broker: BrokerNode, cluster_metadata: ClusterPort
 ) -> None:
     topic = {"num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": []}
     asked = {
@@ -50,7 +50,7 @@ async def test_every_topic_gets_a_result_during_metadata_outage(
         "validate_only": False,
     }
     async with KafkaWire(broker.port("PLAINTEXT")) as wire:
-        await cluster_metadata.go_away()
+        cluster_metadata.available = False
         response = await wire.ask(ApiKey.CREATE_TOPICS, 7, asked)
     assert {each.name: each.error_code for each in response.topics} == {
         "once": ErrorCode.request_timed_out,

@@ -146,7 +146,15 @@ async def test_disconnect_ends_long_poll(broker: BrokerNode, topic: WireTopic) -
     await eventually(lambda: worker_count(broker.servers["PLAINTEXT"]) == 1)
 
 
-async def test_a_stopping_broker_answers_long_polls(start_broker: StartBroker) -> None:
+async def test_a_stopping_broker_answers_long_polls(start_broker, cluster_metadata) -> None:
+    unregister = cluster_metadata.unregister_broker
+
+    async def unregister_and_await_the_watch(*registration):
+        """A broker whose partitions have no successor would not wait for that itself."""
+        await unregister(*registration)
+        await eventually(lambda: node.view.broker_epoch < 0)
+
+    cluster_metadata.unregister_broker = unregister_and_await_the_watch
     async with AsyncExitStack() as client:
         async with await start_broker(1, stop=True) as node:
             wire = await client.enter_async_context(KafkaWire(node.port("PLAINTEXT")))

@@ -23,8 +23,8 @@ both_kinds = pytest.mark.parametrize("diskless", ["false", "true"], ids=["classi
 
 
 @pytest.fixture
-async def cluster(tmp_path, request):
-    async with DisklessBrokers(tmp_path) as brokers:
+async def cluster(tmp_path, cluster_metadata, request):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.open(getattr(request, "param", 1))
         yield brokers
 

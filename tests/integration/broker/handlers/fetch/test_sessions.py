@@ -108,8 +108,10 @@ async def test_a_fetch_reads_and_returns_only_partitions_that_changed(probe, con
     assert reads == [2]
 
 
-async def test_a_consumer_that_keeps_up_costs_one_read_for_each_change(tmp_path, reads):
-    async with DisklessBrokers(tmp_path) as cluster:
+async def test_a_consumer_that_keeps_up_costs_one_read_for_each_change(
+    tmp_path, cluster_metadata, reads
+):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.open(1)
         probe = Probe(cluster.nodes[1].port("PLAINTEXT"), "t")
         await probe.topic(
@@ -168,11 +170,13 @@ async def test_partitions_take_turns_at_a_limited_response(probe, consumer):
     assert await consumer.fetch({3: 1}, max_bytes=1) == {0: (2, [1])}
 
 
-async def test_a_failing_remote_read_does_not_starve_other_partitions(tmp_path, monkeypatch):
+async def test_a_failing_remote_read_does_not_starve_other_partitions(
+    tmp_path, cluster_metadata, monkeypatch
+):
     async def fail(_request):
         raise RemoteStorageUnavailableError("the store is down")
 
-    async with DisklessBrokers(tmp_path) as cluster:
+    async with DisklessBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.open(1)
         node = cluster.nodes[1]
         probe = Probe(node.port("PLAINTEXT"), "t")
@@ -320,8 +324,8 @@ async def test_each_fetch_of_a_session_is_authorized(start_broker):
         assert await consumer.fetch() == {0: (1, [0]), 1: (0, [])}
 
 
-async def test_a_session_at_a_follower_gets_diskless_records(tmp_path):
-    async with DisklessBrokers(tmp_path) as cluster:
+async def test_a_session_at_a_follower_gets_diskless_records(tmp_path, cluster_metadata):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.open(2)
         leader = await cluster.create(1, 2, diskless_enable="true", diskless_mode="leader")
         consumer = SessionConsumer((await cluster.connect(2)).wire)

@@ -10,9 +10,9 @@ from aquifer_broker.app import BrokerNode
 from aquifer_broker.coordination.placement import coordinator_of
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError
 from confluent_kafka.admin import AdminClient
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.node import StartBroker, bootstrap
 from fixtures.clients.kafka_clients import consume, create_topic, in_thread, poll_messages, produce
+from fixtures.metadata.cluster_port import ClusterPort
 from fixtures.polling import eventually
 
 VALUES = [str(number).encode() for number in range(100)]
@@ -27,7 +27,7 @@ async def filled(node: BrokerNode, topic: str = "t", partitions: int = 1) -> str
 
 
 async def test_group_resumes_after_broker_restart(
-    start_broker: StartBroker, cluster_metadata: InMemoryClusterMetadata
+    start_broker: StartBroker, cluster_metadata: ClusterPort
 ) -> None:
     async with await start_broker(1, stop=True) as node:
         address = await filled(node)
@@ -127,7 +127,7 @@ async def committed(address: str, group: str) -> int | None:
 
 
 async def test_committing_waits_out_an_outage_of_the_metadata_service_and_reading_continues(
-    broker: BrokerNode, cluster_metadata: InMemoryClusterMetadata
+    broker: BrokerNode, cluster_metadata: ClusterPort
 ) -> None:
     """SR-36: brokers serve produce and local fetch while services are down."""
     address = await filled(broker)
@@ -141,7 +141,7 @@ async def test_committing_waits_out_an_outage_of_the_metadata_service_and_readin
     async with consumer:
         async with asyncio.timeout(60):
             await consumer.getone()
-            await cluster_metadata.go_away()
+            cluster_metadata.available = False
             assert (await in_thread(produce, address, "t", [b"more"])) == [100]
             for _ in range(100):
                 last = await consumer.getone()
@@ -155,7 +155,7 @@ async def test_committing_waits_out_an_outage_of_the_metadata_service_and_readin
 
 
 async def test_groups_are_spread_over_brokers_and_move_when_their_coordinator_stops(
-    start_broker: StartBroker, cluster_metadata: InMemoryClusterMetadata
+    start_broker: StartBroker, cluster_metadata: ClusterPort
 ) -> None:
     one = await start_broker(1)
     async with await start_broker(2, stop=True) as two:

@@ -8,6 +8,7 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 from confluent_kafka import Consumer, TopicPartition
 from fixtures.api_requests import values_of
+from fixtures.broker.cluster_steps import stop
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import consume, create_topic, in_thread, poll_messages, produce
 from fixtures.kafka_wire import KafkaWire
@@ -33,7 +34,7 @@ async def test_error_codes(broker, cluster_metadata, monkeypatch, failure):
     def fail():
         raise failure("no response")
 
-    monkeypatch.setattr(cluster_metadata, "_check", fail)
+    monkeypatch.setattr(cluster_metadata, "before_call", fail)
     for stable in (False, True):
         fetched = await ask(broker, ApiKey.OFFSET_FETCH, 7, require_stable=stable)
         assert fetched.error_code is LOADING
@@ -57,7 +58,7 @@ async def test_offset_fetch_is_retriable_while_no_broker_has_a_lease(
     # The broker's next heartbeat would otherwise make it register again.
     monkeypatch.setattr(cluster_metadata, "register_broker", refuse)
     await in_thread(create_topic, bootstrap(broker), "t")
-    await cluster_metadata.expire(1)
+    await stop(cluster_metadata, 1)
     await eventually(lambda: not broker.view.live_brokers())
     assert (await ask(broker, ApiKey.OFFSET_FETCH, 7)).error_code is LOADING
 

@@ -8,6 +8,7 @@ from aquifer_broker.coordination.assigned import patterns
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.topology import GroupOffset, NewTopic
 from fixtures.api_requests import SECOND, error_codes, values_of
+from fixtures.broker.cluster_steps import broker_epochs, coordinated_by
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 
@@ -84,7 +85,9 @@ async def test_every_api_refuses_a_long_group_id(ask, group):
 
 
 async def test_a_stored_group_with_a_long_id_works_until_it_is_deleted(ask, cluster_metadata):
-    await cluster_metadata.commit_offsets(LONG, [GroupOffset(topic="t", partition=0, offset=3)])
+    coordination = coordinated_by(1, await broker_epochs(cluster_metadata))
+    offset = GroupOffset(topic="t", partition=0, offset=3)
+    await cluster_metadata.commit_offsets(LONG, [offset], coordination)
     fetched = await ask(ApiKey.OFFSET_FETCH, 7, group_id=LONG)
     assert fetched.topics[0].partitions[0].committed_offset == 3
     for api in (ApiKey.FIND_COORDINATOR, ApiKey.OFFSET_COMMIT, ApiKey.DELETE_GROUPS):

@@ -60,21 +60,23 @@ async def test_limits_of_a_compacted_topic(topic, monkeypatch):
     await check_limits(topic, monkeypatch)
 
 
-async def test_limits_of_a_diskless_topic(tmp_path, monkeypatch):
-    async with DisklessBrokers(tmp_path) as brokers:
+async def test_limits_of_a_diskless_topic(tmp_path, cluster_metadata, monkeypatch):
+    async with DisklessBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.open(1)
         await check_limits(
             await brokers.create(1, diskless_enable="true", diskless_mode="leader"), monkeypatch
         )
 
 
-async def test_plain_diskless_batches_are_validated_in_runs(tmp_path, monkeypatch):
+async def test_plain_diskless_batches_are_validated_in_runs(
+    tmp_path, cluster_metadata, monkeypatch
+):
     alone = Mock(wraps=admission.validate_client_batch_async)
     runs = Mock(wraps=admission.plain_headers)
     monkeypatch.setattr(admission, "validate_client_batch_async", alone)
     monkeypatch.setattr(admission, "plain_headers", runs)
     monkeypatch.setattr(handler, "_RUN_BATCHES", 40)
-    async with DisklessBrokers(tmp_path) as brokers:
+    async with DisklessBrokers(tmp_path, cluster_metadata) as brokers:
         await brokers.open(1)
         topic, plain = (
             await brokers.create(1, diskless_enable="true", diskless_mode="leader"),

@@ -182,10 +182,10 @@ async def test_delivery_state_survives_a_leader_change(node_cluster):
 
 
 @pytest.fixture
-async def mixed_log(tmp_path):
+async def mixed_log(tmp_path, cluster_metadata):
     """An address and the values of `t`: 100 only in tiered storage, 100 local, 100 in WAL files."""
     values = [b"record-%03d" % n for n in range(300)]
-    async with DisklessBrokers(tmp_path) as cluster:
+    async with DisklessBrokers(tmp_path, cluster_metadata) as cluster:
         await cluster.open()
         wire = (await cluster.create(1, 2, remote_storage_enable="true")).wire
         address = bootstrap(cluster.nodes[1])

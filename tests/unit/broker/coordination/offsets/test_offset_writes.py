@@ -13,7 +13,6 @@ from aquifer_core.cluster_metadata.topology import (
     Coordination,
     GroupOffset,
 )
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from kio.schema.errors import ErrorCode
 
 ALONE = MemberIdentity(member_id="")
@@ -28,11 +27,11 @@ JOIN = JoinRequest(
 )
 
 
-class HeldStore(InMemoryClusterMetadata):
-    """Delays offset writes until released, like calls stalled in the network."""
+class HeldStore:
+    """Keeps the offsets of one group, and delays writes until released, like a stalled network."""
 
     def __init__(self) -> None:
-        super().__init__()
+        self.offsets: dict[int, int] = {}
         self.arrived = asyncio.Event()
         self.go = asyncio.Event()
         self.go.set()
@@ -44,7 +43,7 @@ class HeldStore(InMemoryClusterMetadata):
         coordination: Coordination | None = None,
     ) -> None:
         await self._held()
-        await super().commit_offsets(group_id, offsets, coordination)
+        self.offsets |= {each.partition: each.offset for each in offsets}
 
     async def delete_offsets(
         self,
@@ -53,7 +52,10 @@ class HeldStore(InMemoryClusterMetadata):
         coordination: Coordination | None = None,
     ) -> None:
         await self._held()
-        await super().delete_offsets(group_id, partitions, coordination)
+        self.offsets.clear()
+
+    async def has_offsets(self, group_id: str) -> bool:
+        return bool(self.offsets)
 
     async def _held(self) -> None:
         go = self.go
@@ -86,7 +88,7 @@ class Groups:
             offsets=self.store,
             settings=GroupSettings(initial_rebalance_delay_ms=0),
         )
-        broker = self.store.brokers[1] = BrokerInfo(broker_id=1, incarnation="i")
+        broker = BrokerInfo(broker_id=1, incarnation="i")
         self.view.apply(ClusterUpdate(version=1, is_snapshot=True, brokers=(broker,)))
 
     async def commit(
@@ -99,8 +101,8 @@ class Groups:
         value = GroupOffset(topic="t", partition=partition, offset=offset)
         return await self.coordinator.commit("g", member, generation, [value])
 
-    async def committed(self) -> list[int]:
-        return [each.offset for each in await self.store.fetch_offsets("g", None)]
+    def committed(self) -> list[int]:
+        return list(self.store.offsets.values())
 
     async def pass_loop(self) -> None:
         """Runs the event loop until it is idle."""
@@ -117,7 +119,7 @@ async def test_a_commit_that_hangs_does_not_overwrite_the_one_after_it() -> None
     await groups.pass_loop()
     go.set()
     assert [await first, await second] == [ErrorCode.none, ErrorCode.none]
-    assert await groups.committed() == [20]
+    assert groups.committed() == [20]
 
 
 async def test_commits_of_other_partitions_do_not_wait_for_one_that_hangs() -> None:
@@ -129,7 +131,7 @@ async def test_commits_of_other_partitions_do_not_wait_for_one_that_hangs() -> N
     assert not hanging.done()
     go.set()
     assert await hanging is ErrorCode.none
-    assert sorted(await groups.committed()) == [10, 20]
+    assert sorted(groups.committed()) == [10, 20]
 
 
 async def test_a_member_that_was_replaced_while_its_commit_waited_does_not_commit() -> None:
@@ -147,7 +149,7 @@ async def test_a_member_that_was_replaced_while_its_commit_waited_does_not_commi
     go.set()
     assert await first is ErrorCode.none
     assert await late is ErrorCode.unknown_member_id
-    assert await groups.committed() == [10]
+    assert groups.committed() == [10]
 
 
 async def test_group_deletion_spares_concurrently_joining_members() -> None:

@@ -21,7 +21,6 @@ from aquifer_core.cluster_metadata.topology import (
     NewTopic,
 )
 from aquifer_core.cluster_metadata.zones import serving
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.cluster_steps import (
     COORDINATED,
     HOME_FEATURES,
@@ -33,6 +32,12 @@ from fixtures.broker.cluster_steps import (
 )
 
 ZONES = ("eu-1", "eu-1-b", "us")
+
+
+@pytest.fixture
+async def metadata(cluster_metadata):
+    await cluster_metadata.allow_coordinated_topics()
+    return cluster_metadata
 
 
 async def join(metadata, broker_id, rack, features):
@@ -75,8 +80,8 @@ async def described(handler, zone, pace=None):
 
 
 @pytest.mark.parametrize("seed", range(10))
-async def test_another_leader_has_a_higher_epoch_and_is_a_listed_replica(seed):
-    rng, metadata, view = random.Random(seed), InMemoryClusterMetadata(), ClusterView()
+async def test_another_leader_has_a_higher_epoch_and_is_a_listed_replica(metadata, seed):
+    rng, view = random.Random(seed), ClusterView()
     running = [await join(metadata, n, zone, HOME_FEATURES) for n, zone in enumerate(ZONES, 1)]
     led = {"diskless.enable": "true", "diskless.mode": "leader"}
     await metadata.create_topics(
@@ -123,9 +128,9 @@ async def change_a_broker(rng, metadata, view, running):
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_a_cached_response_equals_a_new_one(seed):
+async def test_a_cached_response_equals_a_new_one(metadata, seed):
     """Odd seeds keep the partitions as they were, so that only the change of brokers can tell the cache."""
-    rng, metadata, view = random.Random(seed), InMemoryClusterMetadata(), ClusterView()
+    rng, view = random.Random(seed), ClusterView()
     running = [await join(metadata, n, zone, HOME_FEATURES) for n, zone in enumerate(ZONES, 1)]
     kinds = [
         COORDINATED,
@@ -168,8 +173,8 @@ async def test_a_cached_response_equals_a_new_one(seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_every_client_sees_the_declared_factor_as_far_as_there_are_brokers(seed):
-    rng, metadata, view = random.Random(seed), InMemoryClusterMetadata(), ClusterView()
+async def test_every_client_sees_the_declared_factor_as_far_as_there_are_brokers(metadata, seed):
+    rng, view = random.Random(seed), ClusterView()
     running = [await join(metadata, n, zone, HOME_FEATURES) for n, zone in enumerate(ZONES, 1)]
     configs = COORDINATED | {"min.insync.replicas": "2"}
     await metadata.create_topics(
@@ -191,8 +196,10 @@ async def test_every_client_sees_the_declared_factor_as_far_as_there_are_brokers
         await change_a_broker(rng, metadata, view, running)
 
 
-async def test_a_broker_that_leaves_changes_the_shown_replicas_of_few_partitions(monkeypatch):
-    metadata, view, entries = InMemoryClusterMetadata(), ClusterView(), []
+async def test_a_broker_that_leaves_changes_the_shown_replicas_of_few_partitions(
+    metadata, monkeypatch
+):
+    view, entries = ClusterView(), []
     for broker_id in range(1, 31):
         await join(metadata, broker_id, "", HOME_FEATURES)
     await metadata.create_topics(
@@ -213,8 +220,8 @@ async def test_a_broker_that_leaves_changes_the_shown_replicas_of_few_partitions
     assert len(entries) == 60
 
 
-async def test_only_partitions_that_changed_are_described_again(monkeypatch):
-    metadata, view, entries = InMemoryClusterMetadata(), ClusterView(), []
+async def test_only_partitions_that_changed_are_described_again(metadata, monkeypatch):
+    view, entries = ClusterView(), []
     for broker_id in range(1, 31):
         await join(metadata, broker_id, ZONES[broker_id % 3], HOME_FEATURES)
     await metadata.create_topics([NewTopic(name="t", num_partitions=600, configs=COORDINATED)])
@@ -235,8 +242,8 @@ async def test_only_partitions_that_changed_are_described_again(monkeypatch):
     assert len(entries) - 600 == changed < 100
 
 
-async def test_the_cache_stays_within_its_budget_and_drops_deleted_topics():
-    metadata, view = InMemoryClusterMetadata(), ClusterView()
+async def test_the_cache_stays_within_its_budget_and_drops_deleted_topics(metadata):
+    view = ClusterView()
     await join(metadata, 1, "", HOME_FEATURES)
     await metadata.create_topics([NewTopic(name=f"t{number}") for number in range(20)])
     view.apply(await snapshot(metadata))
@@ -257,8 +264,8 @@ async def test_the_cache_stays_within_its_budget_and_drops_deleted_topics():
     assert not kept
 
 
-async def test_a_broker_that_leaves_during_a_request_is_no_leader_in_its_response():
-    metadata, view = InMemoryClusterMetadata(), ClusterView()
+async def test_a_broker_that_leaves_during_a_request_is_no_leader_in_its_response(metadata):
+    view = ClusterView()
     for broker_id in (1, 2):
         await join(metadata, broker_id, "", HOME_FEATURES)
     await metadata.create_topics([NewTopic(name="t", num_partitions=2, configs=COORDINATED)])

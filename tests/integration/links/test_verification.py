@@ -14,20 +14,20 @@ from aquifer_core.errors import PreconditionError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_manager.adapters.links.source import Login, Source
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.node import broker_properties
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
+from fixtures.metadata.cluster_port import running_cluster_port
+from fixtures.metadata.postgres import new_database
 from fixtures.polling import eventually
 from fixtures.stack.read_replica import Served
 
 
 class Side:
-    async def start(self, running, folder):
+    async def start(self, running, folder, dsn):
+        metadata = await running.enter_async_context(running_cluster_port(dsn))
         config = BrokerConfig.parse(broker_properties(folder))
-        node = await running.enter_async_context(
-            BrokerNode(config, metadata=InMemoryClusterMetadata())
-        )
+        node = await running.enter_async_context(BrokerNode(config, metadata=metadata))
         self.address = ("127.0.0.1", node.port("PLAINTEXT"))
         self.wire = await running.enter_async_context(KafkaWire(self.address[1]))
         connections = Connections(Security({}, None), 60)
@@ -49,10 +49,17 @@ class Side:
         return topic
 
 
+@pytest.fixture(scope="module")
+def source_dsn(postgres_dsn, metadata_template):
+    with new_database(postgres_dsn, metadata_template) as dsn:
+        yield dsn
+
+
 @pytest.fixture
-async def sides(tmp_path):
+async def sides(tmp_path, source_dsn, shared_dsn):
+    dsns = {"source": source_dsn, "copy": shared_dsn}
     async with AsyncExitStack() as running:
-        yield [await Side().start(running, tmp_path / name) for name in ("source", "copy")]
+        yield [await Side().start(running, tmp_path / name, dsn) for name, dsn in dsns.items()]
 
 
 async def test_differences_and_lag_are_told_apart(sides):

@@ -8,16 +8,17 @@ from pathlib import Path
 from aquifer_broker.lag import metrics as lag_metrics
 from aquifer_core.cluster_metadata.groups import ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import GroupOffset
-from fixtures.broker.cluster_steps import coordinated_by
+from fixtures.broker.cluster_steps import broker_epochs, coordinated_by, stored_topic
 from fixtures.broker.logs import client_batch
 from fixtures.broker.replicated_brokers import ReplicatedBrokers
+from fixtures.metadata.cluster_port import running_cluster_port
 from fixtures.polling import eventually
 from opentelemetry import metrics
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
 
-async def watch_gauges(root):
+async def watch_gauges(root, dsn):
     reader = InMemoryMetricReader()
     metrics.set_meter_provider(MeterProvider([reader]))
     lag_metrics.INTERVAL_S = 0.05
@@ -34,13 +35,13 @@ async def watch_gauges(root):
             for point in metric.data.data_points
         }
 
-    async with ReplicatedBrokers(root) as brokers:
+    async with running_cluster_port(dsn) as metadata, ReplicatedBrokers(root, metadata) as brokers:
         await brokers.start(1)
         await (await brokers.create(1)).produce(client_batch(10))
-        metadata = brokers.metadata
-        coordination = coordinated_by(1, {1: metadata.brokers[1].broker_epoch})
+        topic_id = (await stored_topic(metadata)).topic_id
+        coordination = coordinated_by(1, await broker_epochs(metadata))
         offset = GroupOffset(topic="t", partition=0, offset=3)
-        state = ShareState(topic_id=metadata.topics["t"].topic_id, partition=0, start_offset=6)
+        state = ShareState(topic_id=topic_id, partition=0, start_offset=6)
         await metadata.commit_offsets("g", [offset], coordination)
         await metadata.group_states.put("s", StoredGroup(1, "{}"), 0, coordination)
         await metadata.group_states.reset_shares("s", [state], coordination)
@@ -56,12 +57,15 @@ async def watch_gauges(root):
 
 
 def main():
-    asyncio.run(watch_gauges(Path(sys.argv[1])))
+    asyncio.run(watch_gauges(Path(sys.argv[1]), sys.argv[2]))
 
 
-def test_series_appear_and_vanish(tmp_path):
+def test_series_appear_and_vanish(tmp_path, shared_dsn):
     call = f"import runpy, sys; sys.path = {sys.path!r}; runpy.run_path({__file__!r})['main']()"
     done = subprocess.run(
-        [sys.executable, "-c", call, tmp_path], capture_output=True, timeout=120, check=False
+        [sys.executable, "-c", call, tmp_path, shared_dsn],
+        capture_output=True,
+        timeout=120,
+        check=False,
     )
     assert done.returncode == 0, done.stderr.decode()

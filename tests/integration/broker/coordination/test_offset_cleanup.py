@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
@@ -25,8 +26,7 @@ from aquifer_core.cluster_metadata.transactions import (
 )
 from aquifer_core.errors import UnavailableError
 from aquifer_core.runtime.checked_clock import CheckedClock
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
-from fixtures.broker.cluster_steps import create, register, snapshot, stop
+from fixtures.broker.cluster_steps import coordinated_by, create, register, snapshot, stop
 from fixtures.broker.logs import ManualClock
 from fixtures.faults.wrong_clocks import ONE_WRONG_CLOCK, ComparedClock
 from kio.schema.errors import ErrorCode
@@ -54,9 +54,9 @@ def join_request(metadata=SUBSCRIPTION, **fields):
 class Cluster:
     """One coordinator at a time, of the group `g`, whose members subscribe to the topic `new`."""
 
-    def __init__(self):
-        self.time, self.store = ManualClock(), InMemoryClusterMetadata()
-        self.groups, self.broker_id = None, 0
+    def __init__(self, store):
+        self.time, self.store = ManualClock(), store
+        self.groups, self.broker_id, self.topics = None, 0, {}
 
     async def move(self, clock=None):
         """Replaces the broker, and runs the new one's first check."""
@@ -85,21 +85,22 @@ class Cluster:
             retention_ms=RETENTION_MS,
             rejoin_s=REJOIN_MS / 1000,
         )
-        placement.registered_as((await register(self.store, self.broker_id))[self.broker_id])
-        if not self.store.topics:
-            for name in ("old", "new"):
-                await create(self.store, (1,), (1,), name=name)
+        epochs = await register(self.store, self.broker_id)
+        placement.registered_as(epochs[self.broker_id])
+        self.coordination = coordinated_by(self.broker_id, epochs)
+        for name in {"old", "new"} - self.topics.keys():
+            self.topics[name] = await create(self.store, (1,), (1,), name=name)
         view.apply(await snapshot(self.store))
         await self.cleanup.run()
 
     def offset(self, topic, partition=0, **fields):
-        topic_id, now_ms = self.store.topics[topic].topic_id, self.clock.now_ms()
+        topic_id, now_ms = self.topics[topic].topic_id, self.clock.now_ms()
         fields = {"topic_id": topic_id, "commit_timestamp_ms": now_ms, **fields}
         return GroupOffset(topic=topic, partition=partition, offset=5, **fields)
 
     async def commit(self, *topics, **fields):
         offsets = [self.offset(topic, **fields) for topic in topics or ("old", "new")]
-        await self.store.commit_offsets("g", offsets)
+        await self.store.commit_offsets("g", offsets, self.coordination)
         await self.cleanup.run()
 
     async def join(self, protocol, **fields):
@@ -132,8 +133,8 @@ class Cluster:
 
 
 @pytest.fixture
-async def cluster():
-    cluster = Cluster()
+async def cluster(cluster_metadata):
+    cluster = Cluster(cluster_metadata)
     await cluster.move()
     yield cluster
     cluster.groups.close()
@@ -292,7 +293,9 @@ async def test_an_empty_group_goes_once_it_has_no_pending_offsets(cluster, proto
     await cluster.leave()
     fields = {"transactional_id": "x", "producer": producer, "timeout_ms": 1, "has_offsets": True}
     await log.put(Transaction(phase=TransactionPhase.ONGOING, **fields))
-    assert await log.stage_offsets("x", producer, "g", [cluster.offset("new")], None)
+    assert await log.stage_offsets(
+        "x", producer, "g", [cluster.offset("new")], cluster.coordination
+    )
     await cluster.after(RETENTION_MS)
     assert await cluster.has_group()
     await log.put(replace(await log.get("x"), phase=TransactionPhase.PREPARE_ABORT))
@@ -312,11 +315,12 @@ async def test_a_check_makes_no_call_for_groups_that_lose_nothing(cluster):
     await cluster.commit("new")
     await cluster.after(RETENTION_MS)
     for number in range(100):
-        await cluster.store.commit_offsets(f"g{number}", [cluster.offset("old")])
-    calls, check = [], cluster.store._check
-    cluster.store._check = lambda: calls.append(check())
+        await cluster.store.commit_offsets(
+            f"g{number}", [cluster.offset("old")], cluster.coordination
+        )
+    cluster.store.before_call = calls = Mock()
     await cluster.cleanup.run()
-    assert len(calls) == 3
+    assert calls.call_count == 3
 
 
 async def test_a_failed_check_is_repeated(cluster):

@@ -2,7 +2,7 @@
 
 from aquifer_broker.replication.isr_updater import IsrUpdater
 from aquifer_core.cluster_metadata.topology import IsrChange, NewTopic
-from fixtures.broker.cluster_steps import register
+from fixtures.broker.cluster_steps import register, snapshot
 from fixtures.polling import eventually
 
 
@@ -11,8 +11,8 @@ async def test_changes_submitted_during_an_outage_are_sent_as_one_request(cluste
     [made] = await cluster_metadata.create_topics(
         [NewTopic(name="t", assignments=dict.fromkeys(range(50), (1, 2)))]
     )
+    version, results = (await snapshot(cluster_metadata)).version, []
     cluster_metadata.available = False
-    version, results = cluster_metadata.version, []
     updater = IsrUpdater(cluster_metadata)
     async with updater.loop:
         for number in range(50):
@@ -30,4 +30,4 @@ async def test_changes_submitted_during_an_outage_are_sent_as_one_request(cluste
         cluster_metadata.available = True
         await eventually(lambda: results)
     assert [(each.error, each.partition.isr) for each in results] == [(None, (1,))] * 50
-    assert cluster_metadata.version == version + 1
+    assert (await snapshot(cluster_metadata)).version == version + 1

@@ -2,23 +2,19 @@
 
 import asyncio
 import itertools
+from unittest.mock import AsyncMock
 
 import pytest
+from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import GroupSettings, JoinRequest, MemberIdentity
 from aquifer_broker.coordination.group_placement import GroupPlacement, GroupRefusedError
 from aquifer_broker.coordination.offset_cleanup import OffsetCleanup
 from aquifer_broker.coordination.placement import coordinator_of
-from aquifer_core.cluster_metadata.topology import (
-    BrokerInfo,
-    ClusterUpdate,
-    Coordination,
-    GroupOffset,
-)
+from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
-from fixtures.broker.cluster_steps import snapshot
+from fixtures.broker.cluster_steps import configure, new_process, snapshot, stop
 from fixtures.broker.logs import ManualClock
 from kio.schema.errors import ErrorCode
 
@@ -46,8 +42,9 @@ MOVING, STAYING = group_of(OTHER), group_of(HERE)
 class Cluster:
     """Two brokers; the one under test refreshes its view only on request."""
 
-    def __init__(self) -> None:
-        self.store = InMemoryClusterMetadata()
+    def __init__(self, store) -> None:
+        self.store = store
+        self._process = new_process(HERE)
         self.view = ClusterView()
         self.placement = GroupPlacement(node_id=HERE, view=self.view)
         self.groups = GroupCoordinator(
@@ -60,27 +57,21 @@ class Cluster:
 
     async def register(self) -> None:
         """This broker gets a lease."""
-        lease = await self.store.register_broker(BrokerInfo(broker_id=HERE, incarnation="i"))
+        lease = await self.store.register_broker(self._process)
         self.placement.registered_as(lease.broker_epoch)
 
     async def other_comes(self) -> None:
         """The other broker gets a lease."""
-        await self.store.register_broker(BrokerInfo(broker_id=OTHER, incarnation="j"))
+        await self.store.register_broker(new_process(OTHER))
 
-    def look(self) -> None:
+    async def look(self) -> None:
         """Refreshes this broker's view."""
-        self.view.apply(
-            ClusterUpdate(
-                version=self.store.version,
-                is_snapshot=True,
-                brokers=tuple(self.store.brokers.values()),
-            )
-        )
+        self.view.apply(await snapshot(self.store))
 
     async def begin(self) -> Cluster:
         """This broker is alone and has a member in both groups."""
         await self.register()
-        self.look()
+        await self.look()
         for group_id in (MOVING, STAYING):
             joined = await self.groups.join(group_id, JOIN)
             assert joined.error is ErrorCode.none
@@ -101,58 +92,58 @@ class Cluster:
         return [each.offset for each in await self.store.fetch_offsets(group_id, None)]
 
 
-async def test_group_resets_after_unobserved_coordinator_change() -> None:
-    cluster = await Cluster().begin()
+async def test_group_resets_after_unobserved_coordinator_change(cluster_metadata) -> None:
+    cluster = await Cluster(cluster_metadata).begin()
     await cluster.other_comes()
-    await cluster.store.expire(OTHER)
-    cluster.look()
+    await stop(cluster.store, OTHER)
+    await cluster.look()
     assert not cluster.known(MOVING)
     assert cluster.known(STAYING)
     cluster.groups.close()
 
 
-async def test_groups_reset_after_an_unobserved_broker_was_removed() -> None:
-    cluster = await Cluster().begin()
+async def test_groups_reset_after_an_unobserved_broker_was_removed(cluster_metadata) -> None:
+    cluster = await Cluster(cluster_metadata).begin()
     await cluster.other_comes()
-    await cluster.store.expire(OTHER)
+    await stop(cluster.store, OTHER)
     await cluster.store.remove_broker(OTHER)
-    cluster.view.apply(await snapshot(cluster.store))
+    await cluster.look()
     assert not cluster.known(MOVING)
     cluster.groups.close()
 
 
-async def test_transient_broker_resets_a_group_only_once() -> None:
-    cluster = await Cluster().begin()
+async def test_transient_broker_resets_a_group_only_once(cluster_metadata) -> None:
+    cluster = await Cluster(cluster_metadata).begin()
     await cluster.other_comes()
-    cluster.look()
+    await cluster.look()
     assert cluster.placement.refusal(MOVING) is ErrorCode.not_coordinator
-    await cluster.store.expire(OTHER)
-    cluster.look()
+    await stop(cluster.store, OTHER)
+    await cluster.look()
     joined = await cluster.groups.join(MOVING, JOIN)
     cluster.members[MOVING] = MemberIdentity(member_id=joined.member_id), joined.generation_id
-    cluster.store.broker_configs[""] = {"a": "b"}
-    cluster.look()
+    await configure(cluster.store, {"a": "b"}, ConfigResource.BROKER, "")
+    await cluster.look()
     assert cluster.known(MOVING)
     assert cluster.known(STAYING)
     cluster.groups.close()
 
 
-async def test_all_groups_reset_under_a_new_lease() -> None:
-    cluster = await Cluster().begin()
-    await cluster.store.expire(HERE)
+async def test_all_groups_reset_under_a_new_lease(cluster_metadata) -> None:
+    cluster = await Cluster(cluster_metadata).begin()
+    await stop(cluster.store, HERE)
     await cluster.register()
-    cluster.look()
+    await cluster.look()
     assert not cluster.known(MOVING)
     assert not cluster.known(STAYING)
     cluster.groups.close()
 
 
-async def test_commit_under_expired_lease_is_rejected() -> None:
-    cluster = Cluster()
+async def test_commit_under_expired_lease_is_rejected(cluster_metadata) -> None:
+    cluster = Cluster(cluster_metadata)
     await cluster.register()
-    cluster.look()
+    await cluster.look()
     assert await cluster.commit(10) is ErrorCode.none
-    await cluster.store.expire(HERE)
+    await stop(cluster.store, HERE)
     assert await cluster.commit(11) is ErrorCode.not_coordinator
     assert await cluster.stored() == [10]
 
@@ -162,26 +153,36 @@ async def test_commit_under_expired_lease_is_rejected() -> None:
     [(STAYING, ErrorCode.none), (MOVING, ErrorCode.not_coordinator)],
 )
 async def test_commit_is_revalidated_after_new_broker_is_seen(
-    group_id: str, outcome: ErrorCode
+    cluster_metadata, group_id: str, outcome: ErrorCode
 ) -> None:
-    cluster = Cluster()
+    cluster = Cluster(cluster_metadata)
     await cluster.register()
-    cluster.look()
+    await cluster.look()
     await cluster.other_comes()
+    commit, has_answered = cluster.store.commit_offsets, asyncio.Event()
+
+    async def noted_commit(*arguments):
+        try:
+            await commit(*arguments)
+        finally:
+            has_answered.set()
+
+    cluster.store.commit_offsets = noted_commit
     committing = asyncio.create_task(cluster.commit(10, group_id))
+    await has_answered.wait()
     for _ in range(20):
         await asyncio.sleep(0)
     assert not committing.done()
-    cluster.look()
+    await cluster.look()
     assert await committing is outcome
     assert await cluster.stored(group_id) == ([] if outcome else [10])
 
 
-async def test_deletions_are_refused_as_commits_are() -> None:
+async def test_deletions_are_refused_as_commits_are(cluster_metadata) -> None:
     """Both DeleteGroups and the cleanup, which continues with other groups."""
-    cluster = Cluster()
+    cluster = Cluster(cluster_metadata)
     await cluster.register()
-    cluster.look()
+    await cluster.look()
     clock = ManualClock()
     cleanup = OffsetCleanup(
         groups=cluster.groups,
@@ -195,17 +196,17 @@ async def test_deletions_are_refused_as_commits_are() -> None:
     await cluster.commit(10)
     await cleanup.run()
     clock.now += 2000
-    await cluster.store.expire(HERE)
+    await stop(cluster.store, HERE)
     await cleanup.run()
     with pytest.raises(GroupRefusedError):
         await cluster.groups.delete(MOVING)
     assert await cluster.stored() == [10]
 
 
-async def test_idle_time_from_earlier_lease_does_not_expire_group() -> None:
-    cluster = Cluster()
+async def test_idle_time_from_earlier_lease_does_not_expire_group(cluster_metadata) -> None:
+    cluster = Cluster(cluster_metadata)
     await cluster.register()
-    cluster.look()
+    await cluster.look()
     clock = ManualClock()
     cleanup = OffsetCleanup(
         groups=cluster.groups,
@@ -219,35 +220,19 @@ async def test_idle_time_from_earlier_lease_does_not_expire_group() -> None:
     await cluster.commit(10)
     await cleanup.run()
     clock.now += 2000
-    await cluster.store.expire(HERE)
+    await stop(cluster.store, HERE)
     await cluster.register()
-    cluster.look()
+    await cluster.look()
     await cleanup.run()
     assert await cluster.stored() == [10]
 
 
-class ConflictingStore(InMemoryClusterMetadata):
-    """Fails every transaction with a conflict."""
-
-    async def commit_offsets(
-        self,
-        group_id: str,
-        offsets: object,
-        coordination: Coordination | None = None,
-    ) -> None:
-        raise ConcurrentUpdateError("the database refused a conflicting transaction repeatedly")
-
-
-async def test_database_conflict_is_retriable() -> None:
+async def test_database_conflict_is_retriable(cluster_metadata) -> None:
     """Kafka's conflict code is for transactions, and consumers do not retry it."""
-    cluster = Cluster()
-    cluster.groups = GroupCoordinator(
-        placement=cluster.placement,
-        view=cluster.view,
-        offsets=ConflictingStore(),
-        settings=GroupSettings(),
-    )
+    cluster = Cluster(cluster_metadata)
+    conflict = ConcurrentUpdateError("the database refused a conflicting transaction repeatedly")
+    cluster.store.commit_offsets = AsyncMock(side_effect=conflict)
     await cluster.register()
-    cluster.look()
+    await cluster.look()
     with pytest.raises(UnavailableError):
         await cluster.commit(10)

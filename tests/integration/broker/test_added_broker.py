@@ -211,7 +211,13 @@ async def test_of_the_previous_release_only_the_listeners_names_are_known(
 ):
     host, port = CLOSED_ADDRESS.split(":")
     old = new_process(1, endpoints=(Endpoint(listener=listener, host=host, port=int(port)),))
-    await cluster_metadata.register_broker(replace(old, level=previous_release.LEVEL))
+
+    async def register_at_old_level():
+        await cluster_metadata.rewrite(f"UPDATE cluster SET level = {previous_release.LEVEL:d}")
+        return await cluster_metadata.register_broker(replace(old, level=previous_release.LEVEL))
+
+    # The service may raise the level again before the old broker holds it back.
+    await eventually(register_at_old_level)
     assert coordinators(await start(2)) == working
 
 

@@ -1,6 +1,7 @@
 """Classic groups across coordinators that share a store, in virtual time."""
 
 import asyncio
+import inspect
 import itertools
 import json
 import random
@@ -26,9 +27,9 @@ from aquifer_broker.coordination.group_placement import GroupPlacement
 from aquifer_broker.coordination.placement import coordinator_of
 from aquifer_broker.coordination.usage import GroupUsage
 from aquifer_core.cluster_metadata.groups import StoredGroup
-from aquifer_core.cluster_metadata.topology import BrokerInfo, ClusterUpdate, GroupOffset, NewTopic
+from aquifer_core.cluster_metadata.topology import GroupOffset, NewTopic
 from aquifer_core.errors import UnavailableError
-from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
+from fixtures.broker.cluster_steps import new_process, snapshot, stop
 from fixtures.broker.logs import ManualClock
 from fixtures.broker.node import broker_properties
 from fixtures.virtual_loop import run_virtually
@@ -52,16 +53,36 @@ def subscription(*topics, user_data=b""):
     )
 
 
+class Instant:
+    """Makes the calls of a port take no virtual time: the caller's loop stands still meanwhile."""
+
+    def __init__(self, port, loop):
+        self._port, self._loop = port, loop
+
+    def run(self, work):
+        """Runs a coroutine in the loop of the metadata service, and returns its result."""
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+
+    def __getattr__(self, name):
+        member = getattr(self._port, name)
+        if not inspect.iscoroutinefunction(member):
+            return Instant(member, self._loop)
+
+        async def call(*arguments, **options):
+            return self.run(member(*arguments, **options))
+
+        return call
+
+
 class Cluster:
     """Coordinators whose views are refreshed by `look`. `here` is the group's."""
 
-    def __init__(self, config):
-        self.metadata = InMemoryClusterMetadata()
+    def __init__(self, config, port):
+        self.port, self.metadata = port, Instant(port, asyncio.get_running_loop())
         self.store = self.metadata.group_states
         self.clock = ManualClock()
         self.nodes, self.views, self.writes = {}, {}, 0
         self._config = config
-        self._incarnations = itertools.count()
         self.put = self.store.put
         self.store.put = self._counted_put
 
@@ -85,14 +106,14 @@ class Cluster:
             configs=GroupConfigs(view, self._config.values),
             clock=self.clock,
         )
-        broker = BrokerInfo(broker_id=node_id, incarnation=str(next(self._incarnations)))
+        broker = new_process(node_id)
         placement.registered_as((await self.metadata.register_broker(broker)).broker_epoch)
         if look:
             self.look()
 
     async def kill(self, node_id):
         del self.nodes[node_id], self.views[node_id]
-        await self.metadata.expire(node_id)
+        self.end_lease(node_id)
         self.look()
 
     async def restart(self):
@@ -101,13 +122,11 @@ class Cluster:
         await self.kill(node_id)
         await self.start(node_id)
 
+    def end_lease(self, node_id):
+        self.metadata.run(stop(self.port, node_id))
+
     def look(self):
-        update = ClusterUpdate(
-            version=self.metadata.version,
-            is_snapshot=True,
-            brokers=tuple(self.metadata.brokers.values()),
-            topics=tuple(self.metadata.topics.values()),
-        )
+        update = self.metadata.run(snapshot(self.port))
         for view in self.views.values():
             view.apply(update)
 
@@ -175,21 +194,22 @@ class Client:
 
 
 @pytest.fixture
-def cluster(tmp_path):
-    return Cluster(BrokerConfig.parse(broker_properties(tmp_path)))
+async def cluster(tmp_path, cluster_metadata):
+    return Cluster(BrokerConfig.parse(broker_properties(tmp_path)), cluster_metadata)
 
 
 def virtually(test):
-    """Runs a test with broker 1 started."""
+    """Runs a test in a thread with a virtual loop, once broker 1 has started."""
 
     async def run(cluster, **arguments):
-        await cluster.metadata.create_topics([NewTopic(name="t", assignments={0: (1,)})])
         await cluster.start(1)
+        await cluster.metadata.create_topics([NewTopic(name="t", assignments={0: (1,)})])
+        cluster.look()
         await test(cluster, **arguments)
 
     @wraps(test)
-    def wrapper(**arguments):
-        run_virtually(run(**arguments))
+    async def wrapper(**arguments):
+        await asyncio.to_thread(run_virtually, run(**arguments))
 
     return wrapper
 
@@ -229,7 +249,7 @@ async def test_a_coordinator_that_missed_a_move_and_its_return_reads_the_group_a
 async def test_a_replaced_coordinator_reveals_no_assignment(cluster):
     a = Client(cluster, "a")
     await a.join()
-    await cluster.metadata.expire(1)
+    cluster.end_lease(1)
     assert (await a.sync({a.member_id: b"x"})).error is ErrorCode.not_coordinator
 
 
@@ -328,9 +348,9 @@ async def test_nobody_sees_an_assignment_before_it_is_stored(cluster):
 @virtually
 async def test_an_empty_group_is_stored_after_an_outage(cluster):
     [a] = await cluster.form(Client(cluster, "a"))
-    cluster.metadata.available = False
+    cluster.port.available = False
     assert await a.leave() is ErrorCode.coordinator_not_available
-    cluster.metadata.available = True
+    cluster.port.available = True
     await cluster.here.expire_members()
     await cluster.restart()
     assert (await cluster.group()).state is GroupState.EMPTY
@@ -380,10 +400,10 @@ async def test_a_tie_between_protocols_does_not_make_a_static_member_rebalance(c
 async def test_a_static_member_keeps_its_id_if_the_new_one_cannot_be_stored(cluster):
     _, b = await cluster.pair(static=True)
     back = Client(cluster, "b", static=True)
-    cluster.metadata.available = False
+    cluster.port.available = False
     assert (await back.join()).error is ErrorCode.coordinator_not_available
     assert await b.beat() is NONE
-    cluster.metadata.available = True
+    cluster.port.available = True
     assert (await back.join()).generation_id == 1
 
 
@@ -395,7 +415,9 @@ async def test_members_rejoin_after_the_database_came_back_older(cluster):
     b = Client(cluster, "b", static=True)
     await b.join()
     await cluster.form(a, b)
-    cluster.store._groups[G] = backup
+    await cluster.metadata.rewrite(
+        "UPDATE group_state SET version = %s, document = %s", (backup.version, backup.document)
+    )
     await cluster.restart()
     assert (await a.commit(), await b.beat()) == (ErrorCode.illegal_generation, UNKNOWN)
     await cluster.form(a, b := Client(cluster, "b", static=True))
