@@ -190,6 +190,7 @@ async def test_a_topic_that_was_compacted_is_read_after_it_becomes_diskless_and_
     assert (await topic.fetch(0, min_bytes=1, max_wait_ms=60_000)).records[61:] == BATCH[61:]
 
     await cluster.alter("local.retention.bytes", "0")
+    await log.apply_local_retention()  # The segment may be tiered already.
     await eventually(lambda: log.local_log_start_offset >= 3)
     for is_local in (True, False):
         if not is_local:
