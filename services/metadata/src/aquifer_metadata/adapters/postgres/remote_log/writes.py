@@ -123,7 +123,7 @@ class RemoteLogWrites:
     async def record_deletions(
         self, tip: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """Takes a step for many segments in one transaction; see `BulkDeletion`."""
+        """Takes a step for many segments in one transaction; see `RemoteLogMetadataManager.record_deletions`."""
         values = bulk_deletion.step_values(tip, ids, step)
         if values and await self._try_fast_path(self._fast_steps, values, tip, step.leader_epoch):
             return True
