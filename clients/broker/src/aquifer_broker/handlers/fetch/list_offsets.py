@@ -53,7 +53,6 @@ _SINCE_VERSION: Final = {
     _Special.EARLIEST_PENDING_UPLOAD: 11,
 }
 _OFFSET_NOT_AVAILABLE_SINCE: Final = 5
-_TIMEOUT_SINCE: Final = 10
 _LOCAL_SEARCHES: Final = 8
 _REMOTE_SEARCHES: Final = 64
 _UNBOUNDED: Final = (_Special.LATEST, _Special.EARLIEST, _Special.EARLIEST_LOCAL)
@@ -105,7 +104,7 @@ class ListOffsetsHandler(ApiHandler):
     async def __call__(self, call: Call[ListOffsetsRequest]) -> ListOffsetsResponse:
         """Searches run concurrently, each with its own timeout. A repeated partition is refused, as in Kafka."""
         body = call.body
-        timeout_ms = millis(body.timeout) if call.version >= _TIMEOUT_SINCE else 0
+        timeout_ms = millis(body.timeout)
         if timeout_ms <= 0:
             timeout_ms = self._services.config.remote_list_offsets_timeout_ms
         deadline_s = asyncio.get_running_loop().time() + timeout_ms / 1000
