@@ -1,4 +1,8 @@
-"""Compares the ACLs and quotas that a link copies."""
+"""Compares the ACLs and quotas that a link copies from a source cluster to this cluster.
+
+`target` and "here" mean this cluster. A fence is an ACL that denies writes to a topic at the
+source.
+"""
 
 import asyncio
 import math
@@ -21,93 +25,111 @@ _POLL_S: Final = 0.5
 async def compare_acls(
     source: KafkaCluster, target: KafkaCluster, topics: Collection[str], fenced: Collection[str]
 ) -> list[Mismatch]:
-    """Names the source's ACLs that the clients of some topics lack here. The `fenced` topics may have a fence there."""
+    """Returns a mismatch for each ACL of the source that clients of `topics` lack at the target.
+
+    The link has until the target's timeout to copy the missing ACLs. The fences of the `fenced`
+    topics are ignored. There are no mismatches if either cluster has no authorizer.
+    """
     try:
         wanted = sorted(set(await read_acls(source)).difference(map(fence_of, fenced)))
-    except PreconditionError:  # It has no authorizer.
+    except PreconditionError:  # The source has no authorizer.
         return []
     except AquiferError as error:
-        return [_unread("ACLs", "at the source", error)]
+        return [_unreadable("ACLs", "at the source", error)]
 
     async def missing() -> list[Mismatch]:
         try:
             present = set(await read_acls(target))
-        except PreconditionError:  # No client needs an ACL here.
+        except PreconditionError:  # Without an authorizer, no client needs an ACL here.
             return []
         except AquiferError as error:
-            return [_unread("ACLs", "here", error)]
+            return [_unreadable("ACLs", "here", error)]
         lacking = [acl for acl in wanted if _is_lacking(acl, present, topics)]
-        # One of them may have gone at the source meanwhile.
-        still = set(await read_acls(source)) if lacking else ()
+        # A lacking ACL may have been deleted at the source since the first read.
+        still_at_source = set(await read_acls(source)) if lacking else ()
         return [
             Mismatch(
                 subject=acl.principal, difference=f"only the source has the ACL {acl_text(acl)}"
             )
             for acl in lacking
-            if acl in still
+            if acl in still_at_source
         ]
 
-    return await _until_followed(missing, target.timeout_s)
+    return await _compare_until_copied(missing, target.timeout_s)
 
 
 async def compare_quotas(source: KafkaCluster, target: KafkaCluster) -> list[Mismatch]:
-    """Names the source's quotas that this cluster lacks, or has with another value."""
+    """Returns a mismatch for each quota of the source that the target lacks or sets differently.
+
+    A copied quota has the source's value rounded up. The link has until the target's timeout to
+    copy the quotas.
+    """
 
     async def differing() -> list[Mismatch]:
-        side = "at the source"
+        side_being_read = "at the source"
         try:
-            theirs, side = await read_quotas(source), "here"
-            ours = {_key(quota): quota.value for quota in await read_quotas(target)}
+            source_quotas, side_being_read = await read_quotas(source), "here"
+            target_values = {_key(quota): quota.value for quota in await read_quotas(target)}
         except AquiferError as error:
-            return [_unread("quotas", side, error)]
+            return [_unreadable("quotas", side_being_read, error)]
         return [
             Mismatch(
                 subject=", ".join(
                     f"{kind} {name or 'default'}" for kind, name in quota.entity.items()
                 ),
                 difference=(
-                    f"{quota.key} is {f'{ours[key]:g}' if key in ours else 'not set'} here, and "
+                    f"{quota.key} is {f'{target_values[key]:g}' if key in target_values else 'not set'} here, and "
                     f"{quota.value:g} at the source"
                 ),
             )
-            for quota in theirs
-            if _is_copied(quota) and ours.get(key := _key(quota)) != math.ceil(quota.value)
+            for quota in source_quotas
+            if _can_be_copied(quota)
+            and target_values.get(key := _key(quota)) != math.ceil(quota.value)
         ]
 
-    return await _until_followed(differing, target.timeout_s)
+    return await _compare_until_copied(differing, target.timeout_s)
 
 
-async def _until_followed(
+async def _compare_until_copied(
     compare: Callable[[], Awaitable[list[Mismatch]]], timeout_s: float
 ) -> list[Mismatch]:
-    """Gives the link until the timeout to copy what is new."""
+    """Repeats a comparison until the link has copied everything, and returns the last mismatches.
+
+    It also stops at the timeout, and if the only mismatches say that a cluster cannot be read.
+    """
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + timeout_s
     while True:
         found = await compare()
-        if all(row.subject in ("ACLs", "quotas") for row in found) or loop.time() >= deadline_s:
+        # Only the mismatches from `_unreadable` have these subjects.
+        has_nothing_to_await = all(row.subject in ("ACLs", "quotas") for row in found)
+        if has_nothing_to_await or loop.time() >= deadline_s:
             return found
         await asyncio.sleep(_POLL_S)
 
 
 def _is_lacking(acl: Acl, present: Collection[Acl], topics: Collection[str]) -> bool:
-    """An ACL for several topics may have been replaced by one for each linked topic."""
+    """Whether clients of `topics` need an ACL of the source that the target does not have.
+
+    `present` holds the target's ACLs. A prefixed or wildcard topic ACL is not lacking if the target
+    has a literal ACL in its place for each of the `topics` that it covers.
+    """
     if acl in present:
         return False
     try:
         acl.validate()
-    except InvalidRequestError:  # This cluster has no such kind, which `link status` says.
+    except InvalidRequestError:  # `link status` reports ACLs that this cluster does not support.
         return False
     if acl.resource_type != ResourceType.TOPIC:
         return True
-    names = (
+    covered_topics = (
         (name for name in topics if covers(acl, name))
         if (topic := topic_of(acl)) is None
         else {topic}.intersection(topics)
     )
     return any(
         acl._replace(resource_name=name, pattern_type=PatternType.LITERAL.value) not in present
-        for name in names
+        for name in covered_topics
     )
 
 
@@ -116,7 +138,7 @@ def _key(quota: Quota) -> QuotaKey:
     return QuotaKey(quota.key, names.get("user"), names.get("client-id"))
 
 
-def _is_copied(quota: Quota) -> bool:
+def _can_be_copied(quota: Quota) -> bool:
     try:
         _key(quota).validate(float(math.ceil(quota.value)))
     except InvalidRequestError, OverflowError, ValueError:
@@ -124,5 +146,5 @@ def _is_copied(quota: Quota) -> bool:
     return True
 
 
-def _unread(what: str, side: str, error: AquiferError) -> Mismatch:
+def _unreadable(what: str, side: str, error: AquiferError) -> Mismatch:
     return Mismatch(subject=what, difference=f"they cannot be read {side}: {error.message}")

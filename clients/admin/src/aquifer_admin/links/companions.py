@@ -1,4 +1,7 @@
-"""Compares what a link copies beside the records: topic configs and group offsets."""
+"""Compares what a link copies beside the records: topic configs and group offsets.
+
+A link copies topics from a source cluster to this cluster, which is called `target` or "here".
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -28,7 +31,7 @@ class Mismatch:
 
     Attributes:
         subject: The topic, the group or the user.
-        is_expected: It is not meant to follow the source, as for a group that is in use here.
+        is_expected: The subject is not meant to match the source, such as a group in use here.
     """
 
     subject: str
@@ -39,24 +42,30 @@ class Mismatch:
 async def compare_configs(
     source: KafkaCluster, target: KafkaCluster, names: Sequence[str]
 ) -> list[Mismatch]:
-    """Compares the effective values of the configs that either side sets on a topic, and that both have."""
-    found = []
+    """Returns a mismatch for each config of the named topics that differs between the clusters.
+
+    It compares the effective values of the configs that both clusters have and that at least one
+    sets on the topic itself.
+    """
+    mismatches = []
     for start in range(0, len(names), _AT_ONCE):
-        some = names[start : start + _AT_ONCE]
-        theirs, ours = await _configs(source, some), await _configs(target, some)
-        for name in some:
-            if code := theirs[name].error_code or ours[name].error_code:
+        batch = names[start : start + _AT_ONCE]
+        at_source, at_target = await _configs(source, batch), await _configs(target, batch)
+        for name in batch:
+            if code := at_source[name].error_code or at_target[name].error_code:
                 texts = [refusal("they cannot be read", code).message]
             else:
-                texts = _config_differences(theirs[name].configs, ours[name].configs)
-            found += [Mismatch(subject=name, difference=text) for text in texts]
-    return found
+                texts = _config_differences(at_source[name].configs, at_target[name].configs)
+            mismatches += [Mismatch(subject=name, difference=text) for text in texts]
+    return mismatches
 
 
 class GroupComparison:
-    """Compares the groups' offsets in some topics.
+    """Compares the groups' offsets in some topics between the source and the target.
 
-    Call `read_source` early, so that the link has time to copy what it has read.
+    Call `read_source` early, so that the link has time to copy the offsets that it reads. They are
+    kept in `_source_offsets`, by group. `_not_compared` has a mismatch for each group that cannot
+    be compared. `has_group` tells whether the link copies a group.
 
     Attributes:
         count: The number of the source's groups with an offset in the topics.
@@ -65,69 +74,81 @@ class GroupComparison:
     def __init__(self, topics: Collection[str], has_group: Callable[[str], bool]) -> None:
         self.count = 0
         self._topics = frozenset(topics)
-        self._has_group = has_group
-        self._wanted: dict[str, dict[PartitionKey, int]] = {}
-        self._unread: list[Mismatch] = []
+        self._is_linked_group = has_group
+        self._source_offsets: dict[str, dict[PartitionKey, int]] = {}
+        self._not_compared: list[Mismatch] = []
 
     async def read_source(self, source: KafkaCluster, pattern: str = "") -> None:
-        """Reads the offsets that the copy must reach. `pattern` is that of the link's groups."""
+        """Reads and remembers the source's group offsets, which the target must reach.
+
+        Groups that are unreadable or that the link leaves out are noted as not compared. `pattern`
+        is the link's `--groups` pattern.
+        """
         for group_id, offsets in (
             await self._offsets(source, await list_group_ids(source))
         ).items():
-            if not self._has_group(group_id):
+            if not self._is_linked_group(group_id):
                 if isinstance(offsets, dict) and offsets:
                     text = "it has offsets at the source, and --groups leaves it out"
-                    self._unread.append(
+                    self._not_compared.append(
                         Mismatch(subject=group_id, difference=text, is_expected=True)
                     )
             elif isinstance(offsets, AquiferError):
                 text = f"it cannot be read at the source: {offsets.message}"
-                self._unread.append(Mismatch(subject=group_id, difference=text))
+                self._not_compared.append(Mismatch(subject=group_id, difference=text))
             elif offsets:
-                self._wanted[group_id] = offsets
-        self.count = len(self._wanted) + len(self._unread)
+                self._source_offsets[group_id] = offsets
+        self.count = len(self._source_offsets) + len(self._not_compared)
         if await hides_groups(source.ask_any, pattern):
             text = "the source may hide groups from this login; grant it Describe on the cluster"
-            self._unread.append(Mismatch(subject=pattern or ".*", difference=text))
+            self._not_compared.append(Mismatch(subject=pattern or ".*", difference=text))
 
     async def compare(self, source: KafkaCluster, target: KafkaCluster) -> list[Mismatch]:
-        """Names the groups that differ. One that is behind here has until the timeout to follow."""
-        loop, pending = asyncio.get_running_loop(), list(self._wanted)
+        """Returns a mismatch for each group whose offsets differ or could not be compared.
+
+        A group with an unexpected mismatch is polled until the target's timeout, because the link
+        may still be copying its offsets.
+        """
+        loop, pending = asyncio.get_running_loop(), list(self._source_offsets)
         deadline_s = loop.time() + target.timeout_s
         found: dict[str, Mismatch | None] = {}
         while pending:
-            ours, theirs = await read_groups(target, pending), await read_offsets(source, pending)
+            at_target, at_source = (
+                await read_groups(target, pending),
+                await read_offsets(source, pending),
+            )
             for group_id in pending:
-                found[group_id] = self._mismatch(group_id, theirs[group_id], ours[group_id])
+                found[group_id] = self._mismatch(group_id, at_source[group_id], at_target[group_id])
             pending = [key for key in pending if (row := found[key]) and not row.is_expected]
             if not pending or loop.time() >= deadline_s:
                 break
             await asyncio.sleep(_POLL_S)
-        return [*self._unread, *filter(None, found.values())]
+        return [*self._not_compared, *filter(None, found.values())]
 
     async def find_stale(
         self,
         source: KafkaCluster,
         read_copied: Callable[[], Awaitable[Collection[tuple[str, PartitionKey]]]],
     ) -> list[Mismatch]:
-        """Names the groups with an offset that the link has stored and the source lacks.
+        """Returns a mismatch for each group with a copied offset that the source does not have.
 
-        The link has until the timeout to remove it.
+        The link has until the source's timeout to remove such offsets. `read_copied` lists the
+        group and partition of every offset that the link has stored.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + source.timeout_s
         while True:
-            copied = [
+            suspects = [
                 (group_id, key)
                 for group_id, key in await read_copied()
                 if key[0] in self._topics
-                and self._has_group(group_id)
-                and key not in self._wanted.get(group_id, ())
+                and self._is_linked_group(group_id)
+                and key not in self._source_offsets.get(group_id, ())
             ]
-            ids, stale = sorted({group_id for group_id, _ in copied}), {}
-            found = await self._offsets(source, ids)
-            for group_id, key in copied:
-                if isinstance(offsets := found[group_id], AquiferError):
+            group_ids, stale = sorted({group_id for group_id, _ in suspects}), {}
+            at_source = await self._offsets(source, group_ids)
+            for group_id, key in suspects:
+                if isinstance(offsets := at_source[group_id], AquiferError):
                     stale[group_id] = f"it cannot be read at the source: {offsets.message}"
                 elif key not in offsets:
                     stale[group_id] = (
@@ -142,44 +163,64 @@ class GroupComparison:
     async def _offsets(
         self, source: KafkaCluster, ids: list[str]
     ) -> Results[str, dict[PartitionKey, int]]:
-        """Reads the offsets in the topics, of groups of any type. A group that does not exist has none."""
+        """Returns each group's offsets in the compared topics, or the error from reading them.
+
+        The groups may be of any type. A group that does not exist has no offsets.
+        """
         found: Results[str, dict[PartitionKey, int]] = {}
         for group_id, group in (await read_offsets(source, ids)).items():
             if isinstance(group, Group):
                 found[group_id] = {
-                    key: at for key, at in group.offsets.items() if key[0] in self._topics
+                    key: offset for key, offset in group.offsets.items() if key[0] in self._topics
                 }
             else:
                 found[group_id] = group
         return found
 
     def _mismatch(
-        self, group_id: str, theirs: Group | AquiferError, ours: Group | AquiferError
+        self, group_id: str, at_source: Group | AquiferError, at_target: Group | AquiferError
     ) -> Mismatch | None:
-        """The copy may have any offset between the source's first and latest ones, because consumers there go on."""
-        if not isinstance(ours, Group | RemoteResourceNotFoundError):
-            return Mismatch(subject=group_id, difference=f"it cannot be read here: {ours.message}")
+        """Returns how a group's offsets at the target differ from the source's, or None if they match.
+
+        Consumers at the source keep committing, so the target may have any offset between the one
+        that `read_source` saw and the latest one. An offset beyond both is an expected mismatch,
+        and is returned only if no partition is behind or has other commit metadata. Any mismatch of
+        a group with members at the target is also expected.
+        """
+        if not isinstance(at_target, Group | RemoteResourceNotFoundError):
+            return Mismatch(
+                subject=group_id, difference=f"it cannot be read here: {at_target.message}"
+            )
         absent = new_group(group_id)
-        here, there = (one if isinstance(one, Group) else absent for one in (ours, theirs))
-        further = None
-        for key, first in sorted(self._wanted[group_id].items()):
-            offset, last = here.offsets.get(key, -1), there.offsets.get(key, first)
+        target_group, source_group = (
+            group if isinstance(group, Group) else absent for group in (at_target, at_source)
+        )
+        ahead_of_source = None
+        for key, earlier in sorted(self._source_offsets[group_id].items()):
+            offset, latest = (
+                target_group.offsets.get(key, -1),
+                source_group.offsets.get(key, earlier),
+            )
             text = (
                 f"{key[0]}-{key[1]} has {f'offset {offset}' if offset >= 0 else 'no offset'} "
-                f"here, and {last} at the source"
+                f"here, and {latest} at the source"
             )
-            notes = {side.details[key].metadata for side in (here, there) if key in side.details}
-            if offset == first == last and len(notes) > 1:
+            commit_metadata = {
+                side.details[key].metadata
+                for side in (target_group, source_group)
+                if key in side.details
+            }
+            if offset == earlier == latest and len(commit_metadata) > 1:
                 text = f"{key[0]}-{key[1]} has other metadata here beside offset {offset}"
-            elif offset >= min(first, last):
-                if offset > max(first, last):
-                    further = further or Mismatch(
+            elif offset >= min(earlier, latest):
+                if offset > max(earlier, latest):
+                    ahead_of_source = ahead_of_source or Mismatch(
                         subject=group_id, difference=text, is_expected=True
                     )
                 continue
-            text += "; the group has members here" if here.is_active else ""
-            return Mismatch(subject=group_id, difference=text, is_expected=here.is_active)
-        return further
+            text += "; the group has members here" if target_group.is_active else ""
+            return Mismatch(subject=group_id, difference=text, is_expected=target_group.is_active)
+        return ahead_of_source
 
 
 async def _configs(cluster: KafkaCluster, names: Sequence[str]) -> dict[str, Any]:
@@ -187,22 +228,33 @@ async def _configs(cluster: KafkaCluster, names: Sequence[str]) -> dict[str, Any
     return {result.resource_name: result for result in results}
 
 
-def _meaning(value: str) -> Decimal | set[str]:
-    """A config's value apart from its spelling. Java writes 0.0001 as 1.0E-4, and lists have no order."""
+def _normalized(value: str) -> Decimal | set[str]:
+    """Returns a config's value in a form that ignores its spelling.
+
+    Java writes 0.0001 as 1.0E-4, and lists have no order.
+    """
     try:
         return Decimal(value)
     except InvalidOperation:
         return {item.strip().lower() for item in value.split(",")}
 
 
-def _config_differences(theirs: Sequence[Any], ours: Sequence[Any]) -> list[str]:
+def _config_differences(source_rows: Sequence[Any], target_rows: Sequence[Any]) -> list[str]:
+    """Returns a sentence for each config of a topic whose values differ between the clusters.
+
+    Only configs that a cluster sets on the topic itself count, and `STORAGE_CONFIGS` do not.
+    """
     original, copied = (
-        {row.name: row.value for row in side if row.value is not None} for side in (theirs, ours)
+        {row.name: row.value for row in side if row.value is not None}
+        for side in (source_rows, target_rows)
     )
     original |= equivalent_configs(original)
-    own = {row.name for row in (*theirs, *ours) if row.config_source == _SET_ON_TOPIC}
+    set_on_topic = {
+        row.name for row in (*source_rows, *target_rows) if row.config_source == _SET_ON_TOPIC
+    }
     return [
         f"{key} is {shortened(copied[key])} here, and {shortened(original[key])} at the source"
-        for key in sorted(own & original.keys() & copied.keys())
-        if _meaning(original[key]) != _meaning(copied[key]) and not key.startswith(STORAGE_CONFIGS)
+        for key in sorted(set_on_topic & original.keys() & copied.keys())
+        if _normalized(original[key]) != _normalized(copied[key])
+        and not key.startswith(STORAGE_CONFIGS)
     ]

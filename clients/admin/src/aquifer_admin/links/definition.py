@@ -1,4 +1,8 @@
-"""Creates and changes links."""
+"""Creates and changes links, which copy the topics of another cluster, the source.
+
+A link's login is the security properties with which it connects to the source. A login that
+contains a secret is stored sealed, that is, encrypted by the storage service.
+"""
 
 import json
 from collections.abc import Sequence
@@ -50,8 +54,10 @@ async def create_link(session: Session, name: str, options: LinkOptions) -> None
 
 
 async def read_or_revive(session: Session, name: str, wait_s: float) -> pb.ListLinksResponse:
-    """Reads a link. If it was deleted and its copies have returned from the trash, they get one
-    without a source, which can promote them.
+    """Returns a link, and recreates it without a source if it does not exist.
+
+    A link's copied topics can return from the trash after the link was deleted. The recreated link
+    lets an operator promote them. `wait_s` limits the wait for the link's first report.
     """
     try:
         return await read_link(session.metadata, name, wait_s)
@@ -61,7 +67,11 @@ async def read_or_revive(session: Session, name: str, wait_s: float) -> pb.ListL
 
 
 async def alter_link(session: Session, name: str, options: LinkOptions) -> None:
-    """Changes a link. Another address needs the login again."""
+    """Changes the given options of a link, unless another client changes the link meanwhile.
+
+    The stored login is kept if neither the source's address nor the login is given. Otherwise the
+    login is tried at the source and stored anew.
+    """
     expected = (await read_link(session.metadata, name)).link
     link = deepcopy(expected)
     _apply(link, options)
@@ -79,13 +89,14 @@ async def alter_link(session: Session, name: str, options: LinkOptions) -> None:
 
 
 def _apply(link: pb.Link, options: LinkOptions) -> None:
+    """Copies the given options into `link`, except for the source's address and the login."""
     if options.topics is not None:
         link.topics = options.topics
     if options.excluded_topics is not None:
         link.excluded_topics = options.excluded_topics
     if options.groups is not None:
         link.groups = options.groups
-    LinkPatterns(link.topics, link.excluded_topics, link.groups)
+    LinkPatterns(link.topics, link.excluded_topics, link.groups)  # Raises for an invalid pattern.
     if options.max_bytes_per_second is not None:
         link.max_bytes_per_second = options.max_bytes_per_second
     if options.delay_ms is not None:
@@ -97,7 +108,11 @@ def _apply(link: pb.Link, options: LinkOptions) -> None:
 
 
 async def _sign_in(session: Session, link: pb.Link, options: LinkOptions) -> bytes:
-    """Tries the login at the source, and puts it into the link. One with a secret is returned sealed instead."""
+    """Tries the login at the source, and stores the source's address and cluster id in `link`.
+
+    A login without a secret is stored in `link.properties`, and the result is empty. A login with a
+    secret is returned sealed, and `link.key_id` names the key that sealed it.
+    """
     settings = source_settings(link, options.source, options.command_config)
     if not settings.bootstrap:
         raise InvalidRequestError("name the brokers to copy from with --source HOST:PORT")

@@ -1,7 +1,8 @@
-"""Denies writes to a link's topics at the source, and allows them again.
+"""Denies writes to a link's topics at the source cluster, and allows them again.
 
-The link records a fence before it exists and until it is gone. Only that tells it from the same ACL
-of an operator, which is never lifted.
+A fence is an ACL at the source that denies writes to one topic. The link records a fence in
+metadata before the ACL is created, and keeps the record until the ACL is deleted. Only that record
+tells a fence from an operator's identical ACL, which is never lifted.
 """
 
 from collections.abc import Collection, Sequence
@@ -50,27 +51,36 @@ async def unfenced(source: KafkaCluster, topics: Sequence[str]) -> list[str]:
 
 
 async def is_stored(metadata: Metadata, link: str, topics: Collection[str]) -> bool:
-    """Whether the bucket has the record of some fences, so that a rebuilt database still knows them as the link's."""
+    """Whether the link's fences of all `topics` are recorded in the bucket.
+
+    With that record, a rebuilt database still knows that the fences belong to the link.
+    """
     return set(topics) <= set((await read_link(metadata, link)).report.stored_fences)
 
 
 async def await_everywhere(source: KafkaCluster, topics: Collection[str]) -> None:
-    """Returns once every broker has the fences, because each learns of an ACL by itself.
+    """Waits until every broker of the source has the topics' fences.
+
+    Each broker learns of an ACL independently.
 
     Raises:
-        UnavailableError: One lacks them until the timeout.
+        UnavailableError: A broker still lacks a fence at the timeout.
     """
 
     async def check(broker_ids: list[int]) -> Results[int, None]:
-        listed = await in_parallel(read_acls(source, source.brokers[one]) for one in broker_ids)
+        acls_by_broker = await in_parallel(
+            read_acls(source, source.brokers[broker_id]) for broker_id in broker_ids
+        )
         return {
-            one: None
+            broker_id: None
             if set(map(fence_of, topics)) <= set(acls)
-            else UnavailableError(f"broker {one} of the source does not have the fence; check it")
-            for one, acls in zip(broker_ids, listed, strict=True)
+            else UnavailableError(
+                f"broker {broker_id} of the source does not have the fence; check it"
+            )
+            for broker_id, acls in zip(broker_ids, acls_by_broker, strict=True)
         }
 
-    await source.describe(())
+    await source.describe(())  # Refreshes `source.brokers`.
     whole(await source.retrying(source.brokers, check))
 
 

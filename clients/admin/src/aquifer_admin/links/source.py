@@ -16,10 +16,12 @@ from aquifer_admin.services.connection import Session
 async def connect_source(
     session: Session, settings: ClientSettings, cluster_id: str = ""
 ) -> AsyncIterator[KafkaCluster]:
-    """Connects with nothing but these settings, so that the source never gets a credential of this cluster.
+    """Connects to a link's source cluster, and yields the connection.
+
+    It uses only `settings`, so that the source never gets a credential of this cluster.
 
     Raises:
-        PreconditionError: Its brokers have another cluster id than the one given.
+        PreconditionError: `cluster_id` is given, and the source's brokers have another one.
     """
     from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
 
@@ -49,10 +51,14 @@ async def connect_source(
 
 
 def source_settings(link: pb.Link, source: str | None, file: Path | None) -> ClientSettings:
-    """Completes the values of `--source` and `--command-config` from a link.
+    """Returns the settings for a connection to a link's source.
+
+    `source` and `file` are the values of `--source` and `--command-config`. The link's stored
+    address or login replaces a value that is missing.
 
     Raises:
-        InvalidRequestError: The link's login is needed, and is sealed. Only managers can read it.
+        InvalidRequestError: `file` is missing and the link's login is sealed, so that only managers
+            can read it.
     """
     if file is None and link.key_id:
         raise InvalidRequestError(

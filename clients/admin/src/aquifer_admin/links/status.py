@@ -1,4 +1,8 @@
-"""Reads links with the progress of their topics."""
+"""Reads links with the progress of their topics.
+
+A link copies topics from a source cluster, and its manager reports the progress. A promotion seals
+a copied topic, which ends the copying, and then makes it writable.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -105,10 +109,12 @@ async def read_link(
     wait_s: float = 0,
     until: Callable[[pb.ListLinksResponse], bool] = lambda found: found.HasField("report"),
 ) -> pb.ListLinksResponse:
-    """Reads one link, and waits up to a time for a condition, by default its first report.
+    """Returns a link, after polling for up to `wait_s` until the condition `until` holds.
+
+    The default condition is that the link's manager has made its first report.
 
     Raises:
-        RemoteResourceNotFoundError: It does not exist.
+        RemoteResourceNotFoundError: The link does not exist.
     """
     if not name:
         raise InvalidRequestError("the name of a link cannot be empty")
@@ -132,14 +138,23 @@ async def read_copied_offsets(
 
 
 def link_status(found: pb.ListLinksResponse) -> LinkStatus:
-    """Joins what is stored of a link with its manager's report."""
+    """Combines a link's definition with its manager's report.
+
+    The checklist is None unless the report covers every topic that is being copied. An empty
+    checklist also becomes None while the link is down.
+    """
     link, report = found.link, found.report
     findings = list(map(finding_from_pb, found.findings))
-    copies = {topic.topic_id for topic in found.topics if not topic.sealed}
-    is_down = any((one.code, one.subject) == (FindingCode.LINK_DOWN, link.name) for one in findings)
+    copying_ids = {topic.topic_id for topic in found.topics if not topic.sealed}
+    is_down = any(
+        (finding.code, finding.subject) == (FindingCode.LINK_DOWN, link.name)
+        for finding in findings
+    )
     # Stored by 0.5.0: a report without a checklist, until a manager replaces it.
-    is_current = (
-        report.has_checklist and copies and copies <= {row.topic_id for row in report.topics}
+    checklist_covers_all = (
+        report.has_checklist
+        and copying_ids
+        and copying_ids <= {row.topic_id for row in report.topics}
     )
     return LinkStatus(
         name=link.name,
@@ -159,7 +174,7 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
         findings=findings,
         shared_access=link.copies_shared_access,
         checklist=items_from_pb(report.checklist)
-        if is_current and (report.checklist or not is_down)
+        if checklist_covers_all and (report.checklist or not is_down)
         else None,
         fenced=list(found.fenced),
         not_checked=list(report.not_checked),
@@ -191,6 +206,7 @@ def is_checked(found: pb.ListLinksResponse) -> bool:
 
 
 def _percent(row: pb.TopicProgress) -> int | None:
+    """Returns the percentage of the source's retained offsets that are copied, or None if unknown."""
     if not row.lag:
         return 100 if row.seen_ms else None
     retained = row.retained_offsets
@@ -198,12 +214,13 @@ def _percent(row: pb.TopicProgress) -> int | None:
 
 
 def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
+    """Yields the status of a link's topics: those being copied, promoted ones, then refused ones."""
     reported = {row.topic_id: row for row in found.report.topics}
-    unseen = pb.TopicProgress(blocker="the link has not read the source yet")
+    unreported = pb.TopicProgress(blocker="the link has not read the source yet")
     copying = {topic.name: topic.topic_id for topic in found.topics if not topic.sealed}
     sealed = {topic.name for topic in found.topics if topic.sealed}
     for name, topic_id in copying.items():
-        row = reported.get(topic_id, unseen)
+        row = reported.get(topic_id, unreported)
         yield TopicStatus(
             topic=name,
             state="copying",
@@ -214,18 +231,19 @@ def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
             notes=list(filter(None, [row.problem or row.blocker])),
         )
     for promoted in found.promoted:
-        row = reported.get(promoted.topic_id, unseen)
+        row = reported.get(promoted.topic_id, unreported)
         if promoted.name not in copying:
-            left = f"only the source has {row.left_behind}" if row.left_behind else None
+            left_behind_note = f"only the source has {row.left_behind}" if row.left_behind else None
             yield TopicStatus(
                 topic=promoted.name,
                 state="promoting" if promoted.name in sealed else "promoted",
                 copied_offsets=promoted.copied_offsets,
                 lag=row.lag if row.seen_ms and (row.lag or not row.problem) else None,
                 behind_ms=None,
-                notes=[*promoted.losses, *filter(None, [row.problem, left])],
+                notes=[*promoted.losses, *filter(None, [row.problem, left_behind_note])],
             )
     for row in found.report.topics:
+        # A reported topic has no id if it could not be created in this cluster.
         if not row.topic_id and row.name not in copying:
             yield TopicStatus(
                 topic=row.name,

@@ -1,4 +1,8 @@
-"""Preserves the highest offset of leader epochs whose segments were deleted, as Kafka's RemoteLogMetadataCache does."""
+"""Preserves the highest offsets of leader epochs whose segments were deleted.
+
+Kafka's RemoteLogMetadataCache does the same. A peak is the highest offset of one leader epoch that
+was ever copied to remote storage.
+"""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -21,18 +25,18 @@ class EpochHighestOffset:
 def peaks_of_gone(
     segments: Mapping[SegmentKey, Segment], finished: Collection[SegmentKey]
 ) -> list[EpochHighestOffset]:
-    """The highest offsets of epochs that only a deleted or deleting segment records.
+    """Returns the peaks that only a segment records which is deleted or being deleted.
 
     Args:
-        segments: last states, deleted ones included.
-        finished: the segments that ever reached COPY_SEGMENT_FINISHED.
+        segments: The last state of each segment, deleted ones included.
+        finished: The segments that ever reached COPY_SEGMENT_FINISHED.
     """
     highest: dict[tuple[str, int, int], EpochHighestOffset] = {}
     for key in finished:
         for peak in _peaks(key, segments[key]):
-            where = (*key[:2], peak.leader_epoch)
-            if where not in highest or _rank(highest[where]) < _rank(peak):
-                highest[where] = peak
+            partition_epoch = (*key[:2], peak.leader_epoch)  # topic id, partition, epoch
+            if partition_epoch not in highest or _rank(highest[partition_epoch]) < _rank(peak):
+                highest[partition_epoch] = peak
     return [peak for peak in highest.values() if peak.segment.state >= DELETING]
 
 
