@@ -1,4 +1,10 @@
-"""Dispatches request frames to handlers by API key."""
+"""Dispatches request frames to handlers by API key.
+
+An *element* is an item of any array in a message, and a *long* message has more than
+`_QUICK_ELEMENTS` of them. Requests that need much of the event loop's time must be *admitted* by
+the `Pacer`, which lets only a few of them work at once. An *answer* is a handler's description of a
+response, as nested dictionaries. A `Reply` is the encoded response.
+"""
 
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -33,7 +39,7 @@ from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 logger = structlog.get_logger(__name__)
 
 _QUICK_ELEMENTS: Final = 1_000
-"""A request or response with more is decoded or encoded in a thread."""
+"""A request or response with more elements than this is decoded or encoded in a thread."""
 _ELEMENT_S: Final = 25e-6
 """For each of its elements, a long request stays admitted this long while its handler waits."""
 _SMALL_RESPONSE_BYTES: Final = 64 * 1024
@@ -43,7 +49,8 @@ _RECORD_APIS: Final = _FETCHES | {ApiKey.PRODUCE}
 _LISTINGS: Final = frozenset(
     api for api in ApiKey if "DESCRIBE" in api.name or api.name.startswith("LIST_")
 ) - {ApiKey.LIST_OFFSETS}
-"""A short request of these can have a long answer, and none is urgent: all are admitted as long requests."""
+"""The APIs in which a short request can have a long answer. None is urgent, so their requests always
+wait to be admitted, like long requests."""
 _READ_ONLY: Final = _LISTINGS | {ApiKey.METADATA}
 
 _ARRAYS: Final = (list, tuple)
@@ -104,7 +111,12 @@ class Api[Body, Response]:
 
 
 class Dispatcher:
-    """Implements `protocol.server.Dispatch` over one handler per supported API."""
+    """Implements `protocol.server.Dispatch` over one handler per supported API.
+
+    `_intake` limits how many requests start in one iteration of the event loop, and `_pacer` shares
+    the loop among the requests that have started. `response_budget` counts the bytes of responses
+    that clients have not read yet.
+    """
 
     def __init__(
         self, handlers: Mapping[ApiKey, AnyHandler], *, response_budget: ResponseBudget
@@ -125,9 +137,9 @@ class Dispatcher:
     async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
         """Decodes a request, calls its handler and encodes the response.
 
-        A connection that has used up its time slice then waits for a turn. An abandoned backlog
-        is dropped, or an overload would outlast its cause. Produce with acks=0 is still served,
-        because its producer will not send it again.
+        Returns None if no response is to be sent, and a `Deferred` if the response will be ready
+        later. If the connection has used up its time slice, it waits for another turn before this
+        returns.
         """
         pace = Pace(self._pacer, client)
         if not (client.is_broker or self._intake.is_open):
@@ -151,6 +163,11 @@ class Dispatcher:
         return reply
 
     async def _serve(self, frame: memoryview, pace: Pace) -> Reply | Deferred[Reply] | None:
+        """Decodes and handles a request. Returns its reply, a deferred reply, or None for no response.
+
+        Requests of a client that hung up some time ago are dropped, or an overload would outlast
+        its cause. Produce with acks=0 is still served, because its producer will not send it again.
+        """
         request = _quickly_decoded(frame)
         if request is None:
             request = await pace.in_thread(partial(_decoded, frame))
@@ -176,11 +193,13 @@ class Dispatcher:
         if not pace.is_admitted:
             return answer.then(partial(_completed, header, pace.client, started_s))
         complete = partial(self._complete_long, header, pace, started_s, answer)
+        # With this weight, four pending long requests keep their connection from starting more.
         return Deferred(complete, MAX_PENDING_WEIGHT // 4)
 
     async def _complete_long(
         self, header: _Header, pace: Pace, started_s: float, deferred: Deferred[Any]
     ) -> Reply:
+        """Waits for the deferred answer to an admitted request, and encodes it."""
         answer = await deferred.complete()
         record_request(header, pace.client, started_s)
         return await self._reply(header, pace, answer)
@@ -188,43 +207,55 @@ class Dispatcher:
     async def _reply(
         self, header: _Header, pace: Pace, answer: Mapping[str, Any], request_bytes: int = 0
     ) -> Reply:
+        """Encodes an answer, in a thread if it is long, and charges it to the response budget.
+
+        If the response exceeds a limit or the budget, the request is refused instead.
+        """
         api_key, _, _ = header
         may_be_long = pace.is_admitted or api_key not in _RECORD_APIS
         try:
-            if may_be_long and _room_after(answer, _QUICK_ELEMENTS) < 0:
+            if may_be_long and _elements_left(answer, _QUICK_ELEMENTS) < 0:
                 buffers = await self._encode_long(header, pace, answer)
             else:
                 buffers = encode(*header, answer, None if api_key in _FETCHES else RESPONSE_BYTES)
-            return self._held(api_key, pace, buffers, request_bytes)
+            return self._budgeted_reply(api_key, pace, buffers, request_bytes)
         except AbandonedRequestError:
             raise
         except InvalidRequestError as error:
             return self._refuse(header, pace.client, error, has_no_effect=api_key in _READ_ONLY)
 
-    def _held(
+    def _budgeted_reply(
         self,
         api_key: ApiKey,
         pace: Pace,
         buffers: list[bytes | bytearray | memoryview],
         request_bytes: int,
     ) -> Reply:
-        """A reply that counts toward the budget until it is sent. Raises if there is no room for it."""
+        """Returns a reply whose bytes count toward the response budget until it is sent.
+
+        Replies to brokers, and small replies other than fetches, are not counted. If much of the
+        reply is not records, that part is also claimed from the sender's share of the budget.
+
+        Raises:
+            InvalidRequestError: The sender's share, or the whole budget, has no room for that
+                claim.
+        """
         client, budget = pace.client, self._response_budget
         size_bytes = sum(map(len, buffers))
         if client.is_broker or (size_bytes <= _SMALL_RESPONSE_BYTES and api_key not in _FETCHES):
             return Reply(buffers)
         # Without its records, a fetch response is at most about three times as large as its request.
         # What a session adds to that is bounded by the size of all sessions.
-        other_bytes = min(size_bytes, 3 * request_bytes) if api_key in _FETCHES else size_bytes
-        if other_bytes <= _SMALL_RESPONSE_BYTES:
+        non_record_bytes = min(size_bytes, 3 * request_bytes) if api_key in _FETCHES else size_bytes
+        if non_record_bytes <= _SMALL_RESPONSE_BYTES:
             budget.hold(size_bytes)
             return Reply(buffers, partial(budget.release, size_bytes))
         sender = pace.sender
-        budget.claim(sender, other_bytes)
+        budget.claim(sender, non_record_bytes)
         budget.hold(size_bytes)
 
         def sent() -> None:
-            budget.unclaim(sender, other_bytes)
+            budget.unclaim(sender, non_record_bytes)
             budget.release(size_bytes)
 
         return Reply(buffers, sent)
@@ -232,6 +263,7 @@ class Dispatcher:
     async def _encode_long(
         self, header: _Header, pace: Pace, answer: Mapping[str, Any]
     ) -> list[bytes | bytearray | memoryview]:
+        """Encodes a long answer in a thread. Fetch responses are exempt from the size limits."""
         api_key, _, _ = header
         if api_key not in _FETCHES:
             return await pace.in_thread(partial(_encode_within_limits, header, answer))
@@ -249,9 +281,10 @@ class Dispatcher:
     def _refuse(
         self, header: _Header, client: Client, error: InvalidRequestError, *, has_no_effect: bool
     ) -> Reply:
-        """Returns the response that refuses a request.
+        """Returns the response that refuses a request, and logs the refusal at a limited rate.
 
-        If that would be untrue or impossible, raises the error, which closes the connection.
+        Raises `error` instead, which closes the connection, if the request may have changed
+        something (`has_no_effect` is false) or if its API has no response that can carry a refusal.
         """
         api_key, version, _ = header
         if (now_s := time.monotonic()) >= self._next_log_s:
@@ -274,6 +307,7 @@ def _decoded(frame: memoryview, quick_elements: int | None = None) -> Request:
 
 
 def _quickly_decoded(frame: memoryview) -> Request | None:
+    """Returns the decoded request, or None if it is too long to decode on the event loop."""
     try:
         return _decoded(frame, _QUICK_ELEMENTS)
     except LongRequestError:
@@ -294,27 +328,35 @@ def _completed(
 def _encode_within_limits(
     header: _Header, answer: Mapping[str, Any]
 ) -> list[bytes | bytearray | memoryview]:
-    RESPONSE_ELEMENTS.check(RESPONSE_ELEMENTS.most - _room_after(answer, RESPONSE_ELEMENTS.most))
+    """Encodes an answer. Raises `InvalidRequestError` if it has too many elements or bytes."""
+    RESPONSE_ELEMENTS.check(RESPONSE_ELEMENTS.most - _elements_left(answer, RESPONSE_ELEMENTS.most))
     return encode(*header, answer, RESPONSE_BYTES)
 
 
-def _room_after(answer: Mapping[str, Any], room: int) -> int:
-    """Subtracts the items of an answer's arrays from `room`, and stops once that is negative."""
+def _elements_left(answer: Mapping[str, Any], room: int) -> int:
+    """Returns `room` minus the number of items in an answer's arrays, including nested arrays.
+
+    Counting stops early once the result is negative, so a negative result only means "too many".
+    """
     for value in answer.values():
         if isinstance(value, dict):
-            room = _room_after(value, room)
+            room = _elements_left(value, room)
         elif isinstance(value, _ARRAYS) and value:
             room -= len(value)
             if isinstance(value[0], dict):
                 for item in value:
                     if room < 0:
                         return room
-                    room = _room_after(item, room)
+                    room = _elements_left(item, room)
     return room
 
 
 def _unsupported_api_versions() -> ApiVersionsResponse:
-    """Version 0 with the range of ApiVersions itself, so that the client can ask again (KIP-511)."""
+    """Returns the answer to an ApiVersions request of an unsupported version.
+
+    It is sent as version 0, and lists the supported versions of ApiVersions itself, so that the
+    client can ask again (KIP-511).
+    """
     supported = SUPPORTED[ApiKey.API_VERSIONS]
     return {
         "error_code": ErrorCode.unsupported_version,

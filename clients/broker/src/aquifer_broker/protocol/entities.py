@@ -1,8 +1,9 @@
-"""Message descriptions, which serve every version of an API.
+"""Helpers for message descriptions, which serve every version of an API.
 
-kio has one set of dataclasses per version. A handler describes its response once, as the nested
-dictionaries of `messages.responses`. They have kio's field names, times in milliseconds and ids as
-`KafkaUuid` or `UUID`. The writer leaves out what the version asked for does not have.
+kio, the Kafka protocol library, has one set of dataclasses ("entities") per version. A handler
+instead describes its response once, as the nested dictionaries of `messages.responses`. These
+descriptions have kio's field names, times in milliseconds and ids as `KafkaUuid` or `UUID`. The
+writer (`protocol.writer`) leaves out the fields that the requested version does not have.
 """
 
 import dataclasses
@@ -52,8 +53,9 @@ class NamesTopic(Protocol):
 def error_only[Response: HasErrorCode](code: ErrorCode) -> Response:  # type: ignore[type-var]
     """Returns a response of the type that the caller expects, with nothing but an error code.
 
-    It lacks the other required keys, which the writer fills in as `Sparse` says. So code that may
-    be given such a response checks its error code first, or reads it with `get`.
+    The response lacks the other required keys, which the writer encodes as null, empty or zero. So
+    code that may be given such a response checks the error code first, or reads other keys with
+    `get`.
     """
     return cast(Response, Sparse(error_code=code))
 
@@ -86,16 +88,19 @@ def to_uuid(topic_id: KafkaUuid | uuid.UUID | None) -> uuid.UUID | None:
 
 
 def blank_fields(entity_type: type[Any]) -> dict[str, Any]:
-    """What `Sparse` stands for in the fields without a default."""
+    """Returns the value that a `Sparse` description implies for each field without a default.
+
+    An array is empty, another nullable field is None, and the rest are empty or zero.
+    """
     hints = typing.get_type_hints(entity_type)
     zeros = {"string": "", "bytes": b"", "records": b"", "struct": Sparse()}
     blank: dict[str, Any] = {}
     for field in dataclasses.fields(entity_type):
         if field.default is dataclasses.MISSING:
-            hint = without_none(hints[field.name])
-            if typing.get_origin(hint) is tuple:
+            non_null_hint = without_none(hints[field.name])
+            if typing.get_origin(non_null_hint) is tuple:
                 blank[field.name] = ()
-            elif hint is not hints[field.name]:
+            elif non_null_hint is not hints[field.name]:  # The field is nullable.
                 blank[field.name] = None
             else:
                 blank[field.name] = zeros.get(field.metadata.get("kafka_type", "struct"), 0)

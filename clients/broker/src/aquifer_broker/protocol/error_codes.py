@@ -46,7 +46,10 @@ _BY_CLASS: Final[tuple[tuple[type[AquiferError], ErrorCode], ...]] = (
 def error_code_of(
     error: BaseException, *, unavailable: ErrorCode = ErrorCode.request_timed_out
 ) -> ErrorCode:
-    """The code for an exception; `unavailable` stands for a dependency that does not respond."""
+    """Returns the Kafka error code for an exception.
+
+    `unavailable` is the code to return if a dependency did not respond.
+    """
     if (kafka_error_code := getattr(error, "kafka_error_code", None)) is not None:
         return ErrorCode(kafka_error_code)
     if isinstance(error, UnavailableError | TimeoutError):
@@ -60,9 +63,10 @@ def error_code_of(
 
 
 def coordinator_error_code(error: BaseException, unavailable: ErrorCode) -> ErrorCode:
-    """The code for a coordinator's failure; `unavailable` for any dependency that is down or slow.
+    """Returns the Kafka error code for a failure of a coordinator API.
 
-    Clients retry only a few codes of each coordinator API, and REQUEST_TIMED_OUT is often fatal.
+    `unavailable` is the code to return for any dependency that is down or slow. Clients retry only
+    a few codes of each coordinator API, and often treat REQUEST_TIMED_OUT as fatal.
     """
     code = error_code_of(error, unavailable=unavailable)
     is_outage = code in (ErrorCode.request_timed_out, ErrorCode.coordinator_not_available)

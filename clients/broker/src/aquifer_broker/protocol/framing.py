@@ -19,14 +19,18 @@ class FrameTooLargeError(InvalidRequestError):
 
 
 class FrameDecoder:
-    """Incremental decoder without I/O.
+    """An incremental frame decoder that does no I/O itself.
 
-    The caller writes received bytes into `buffer()` and calls `advance`. Small frames are sliced from one
-    reused chunk. A frame that overflows the chunk moves to a buffer of its own, and the rest of it is
-    received there without copying. So announcing a large frame costs no memory.
+    The caller writes received bytes into `buffer()` and calls `advance`. Small frames are sliced
+    from one reused buffer, the *chunk*, which grows up to `CHUNK_BYTES`. A frame that overflows the
+    chunk moves to a buffer of its own (`_frame`), and the rest of it is received there without
+    copying. So announcing a large frame costs no memory.
 
-    A read has room for `FRAMES_PER_READ` frames like the last one, and for 2 KiB at least. A backlog
-    of small frames thus stays in the socket, where it holds its sender back.
+    A read has room for `FRAMES_PER_READ` frames of the last frame's size, and for 2 KiB at least. A
+    backlog of small frames thus stays in the socket, where it holds its sender back.
+
+    `_filled` and `_frame_filled` count the received bytes in the chunk and in `_frame`.
+    `_partial_bytes` is the full size of the incomplete frame, or 0 between frames.
     """
 
     __slots__ = (
@@ -69,10 +73,11 @@ class FrameDecoder:
         self._max_frame_bytes, self._setting = max_bytes, setting
 
     def buffer(self, *, preallocate: bool = True) -> memoryview:
-        """Where the next received bytes go; never empty.
+        """Returns the buffer into which the next received bytes must be written. It is never empty.
 
-        Without `preallocate`, a frame's buffer doubles as it fills: that costs a copy, but takes at most
-        twice the memory of what was received.
+        With `preallocate`, a frame that overflows the chunk gets a buffer of its full size at once.
+        Otherwise its buffer doubles as it fills, which costs a copy, but takes at most twice the
+        memory of what was received.
         """
         if self.overflows_chunk:
             frame = self._frame
@@ -92,7 +97,7 @@ class FrameDecoder:
         if self._frame is None:
             self._filled += received_bytes
             was_full = self._filled == len(self._chunk)
-            frames = self._cut_chunk()
+            frames = self._take_complete_frames()
             if was_full and len(self._chunk) < self._read_bytes:
                 self._chunk = self._chunk.ljust(self._read_bytes, b"\0")
             return frames
@@ -115,7 +120,8 @@ class FrameDecoder:
         like_last = FRAMES_PER_READ * (SIZE_BYTES + self._last_bytes)
         return min(max(like_last, _FIRST_CHUNK_BYTES), CHUNK_BYTES)
 
-    def _cut_chunk(self) -> list[memoryview]:
+    def _take_complete_frames(self) -> list[memoryview]:
+        """Returns copies of the chunk's complete frames, and moves the remaining bytes to its start."""
         frames: list[memoryview] = []
         view = memoryview(self._chunk).toreadonly()
         position = self._partial_bytes = 0
@@ -142,7 +148,7 @@ class FrameDecoder:
         return size
 
     def _grow_frame(self, *, preallocate: bool) -> bytearray | mmap.mmap:
-        """Moves the incomplete frame to a larger buffer."""
+        """Moves the incomplete frame from the chunk, or from its own buffer, to a larger buffer."""
         received = memoryview(self._chunk)[SIZE_BYTES:] if self._frame is None else self._frame
         size = self._partial_bytes if preallocate else min(self._partial_bytes, 2 * len(received))
         if preallocate or size <= ORDINARY_FRAME_BYTES:

@@ -1,4 +1,7 @@
-"""Merges the repeats in requests for the offsets of groups, where one name can ask for megabytes."""
+"""Merges the groups and topics that a request for group offsets names more than once.
+
+In these requests, each repeat of one name could add megabytes to the response.
+"""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -18,7 +21,10 @@ type OffsetFetchTopic = OffsetFetchRequestTopic | OffsetFetchRequestTopics
 def distinct_groups[Group: (OffsetFetchRequestGroup, DescribeShareGroupOffsetsRequestGroup)](
     groups: Iterable[Group],
 ) -> list[Group]:
-    """Each group of OffsetFetch or DescribeShareGroupOffsets once, with all that was asked of it."""
+    """Returns each group of a request once, with the topics of all its repeats.
+
+    The request is an OffsetFetch or a DescribeShareGroupOffsets.
+    """
     by_id: dict[str, list[Group]] = {}
     for group in groups:
         by_id.setdefault(group.group_id, []).append(group)
@@ -26,23 +32,24 @@ def distinct_groups[Group: (OffsetFetchRequestGroup, DescribeShareGroupOffsetsRe
 
 
 def distinct_topics(topics: Iterable[OffsetFetchTopic]) -> list[OffsetFetchTopic]:
-    """Each topic of an OffsetFetch once, and each of its partitions once."""
+    """Returns each topic of an OffsetFetch once, with the distinct partitions of all its repeats."""
     merged: dict[TopicKey, tuple[OffsetFetchTopic, dict[int, None]]] = {}
     for topic in topics:
         _, indexes = merged.setdefault(topic.topic_key, (topic, {}))
         indexes.update(dict.fromkeys(topic.partition_indexes))
     return [
-        first
-        if tuple(once) == first.partition_indexes
-        else replace(first, partition_indexes=(*once,))
-        for first, once in merged.values()
+        first_mention
+        if tuple(distinct_indexes) == first_mention.partition_indexes
+        else replace(first_mention, partition_indexes=(*distinct_indexes,))
+        for first_mention, distinct_indexes in merged.values()
     ]
 
 
 def _merged[Group: (OffsetFetchRequestGroup, DescribeShareGroupOffsetsRequestGroup)](
-    same: list[Group],
+    repeats: list[Group],
 ) -> Group:
-    if any(repeat.topics is None for repeat in same):
-        return replace(same[0], topics=None)
-    topics = tuple(topic for repeat in same for topic in repeat.topics or ())
-    return replace(same[0], topics=topics)
+    """Merges the repeats of one group. `topics=None` asks for all topics, and so overrides a list."""
+    if any(repeat.topics is None for repeat in repeats):
+        return replace(repeats[0], topics=None)
+    topics = tuple(topic for repeat in repeats for topic in repeat.topics or ())
+    return replace(repeats[0], topics=topics)

@@ -1,8 +1,9 @@
 """Shares the event loop between long requests and everything else, such as the broker's heartbeats.
 
-A request runs freely for one slice of time. A longer one has to be admitted, and then continues in
-turns, between which the loop polls its sockets. Only a few are admitted at a time, which bounds their
-memory. A request that waits for something else, like a long poll, does not count among them.
+A request runs freely for one *slice* of time (`SLICE_S`). A longer request has to be *admitted*,
+and then continues in *turns* of one slice each, between which the loop polls its sockets. Only
+`MAX_WORKING` admitted requests work at a time, which bounds their memory. A request that waits for
+something else, like a long poll, does not count among them.
 """
 
 import asyncio
@@ -29,7 +30,13 @@ class AbandonedRequestError(InvalidRequestError):
 class Pacer:
     """Grants the turns of all connections: one per iteration of the loop, in order.
 
-    Admission goes round the senders, so a user with many connections delays another by one request.
+    Admission is round-robin among the senders, so a user with many connections delays another user
+    by only one request.
+
+    `_runner` is the client whose slice is running. `_turns` queues the waiters for a turn, each
+    with its request if that is admitted. `_unadmitted` queues the waiters for admission, by sender.
+    `_working` has the admitted requests that occupy a place, each with its number of holds on the
+    place: a queued turn, work in a thread, or `keeping_admission`.
     """
 
     def __init__(self) -> None:
@@ -56,7 +63,10 @@ class Pacer:
             self._runner, self._running_since_s = client, time.perf_counter()
 
     async def turn(self, pace: Pace, *, admit: bool) -> None:
-        """Waits for a turn; with `admit`, first for a place among the long requests."""
+        """Waits for a turn, and starts a new time slice for the request's connection.
+
+        With `admit`, a request that is not admitted yet first waits for admission.
+        """
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if admit and not pace.is_admitted:
             self._unadmitted.setdefault(pace.sender, deque()).append((pace, granted))
@@ -68,7 +78,11 @@ class Pacer:
         self.start_slice(pace.client)
 
     async def in_thread[T](self, pace: Pace, work: Callable[[], T]) -> T:
-        """Runs one piece of work at a time, because each thread competes with the loop for the GIL."""
+        """Runs `work` in a thread, while the request keeps its place among the working requests.
+
+        Only one piece of work runs at a time, because each thread competes with the loop for the
+        GIL.
+        """
         self._working[pace] += 1
         try:
             async with self._thread:
@@ -77,11 +91,12 @@ class Pacer:
             self._leave(pace)
 
     async def keeping_admission[T](self, pace: Pace, work: Awaitable[T], max_s: float) -> T:
-        """Awaits `work`, during which the request counts as admitted for up to `max_s`, even while
-        it waits for something else.
+        """Awaits `work`, and keeps the request's place among the working requests for up to `max_s`.
+
+        The place stays occupied even while the request waits for something else.
         """
         self._working[pace] += 1
-        leave = functools.cache(lambda: self._leave(pace))  # only once
+        leave = functools.cache(lambda: self._leave(pace))  # The cache makes it run only once.
         timer = asyncio.get_running_loop().call_later(max_s, leave)
         try:
             return await work
@@ -90,6 +105,7 @@ class Pacer:
             leave()
 
     def _leave(self, pace: Pace) -> None:
+        """Drops one of a request's holds on its place among the working requests."""
         self._working[pace] -= 1
         if not self._working[pace]:
             del self._working[pace]
@@ -109,11 +125,13 @@ class Pacer:
             asyncio.get_running_loop().call_soon(self._grant)
 
     def _grant(self) -> None:
+        """Admits waiting requests while places are free, and then grants the first queued turn."""
         while self._unadmitted and len(self._working) < MAX_WORKING:
             sender = next(iter(self._unadmitted))
             queue = self._unadmitted.pop(sender)
             pace, granted = queue.popleft()
             if queue:
+                # Inserting the sender again puts it behind all other senders.
                 self._unadmitted[sender] = queue
             pace.is_admitted = True
             self._enqueue(pace, granted)
@@ -128,10 +146,10 @@ class Pacer:
         asyncio.get_running_loop().call_soon(self._after_turn, time.thread_time())
 
     def _after_turn(self, granted_s: float) -> None:
-        """Grants the next turn.
+        """Grants the next turn. `granted_s` is the thread's CPU time when the last turn was granted.
 
-        After a long turn it first waits half as long, because other work needs many iterations of
-        the loop.
+        If the last turn was long, the next one is delayed by half of that turn's duration, because
+        other work needs many iterations of the loop.
         """
         used_s = time.thread_time() - granted_s
         if used_s > _LONG_TURN_S:
@@ -182,7 +200,11 @@ class Pace:
         return results
 
     async def in_thread[T](self, work: Callable[[], T]) -> T:
-        """Runs long work that cannot pause and reads nothing that the loop changes."""
+        """Runs long work that cannot pause in a thread, once the request is admitted.
+
+        The work must read nothing that the event loop changes. The request waits for a turn before
+        it continues on the loop.
+        """
         if not self.is_admitted:
             await self.turn()
         result = await self._pacer.in_thread(self, work)

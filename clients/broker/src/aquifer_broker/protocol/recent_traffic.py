@@ -44,10 +44,10 @@ class RecentTraffic:
         self._periods: deque[Period] = deque(maxlen=_PERIODS + 1)
 
     def current(self) -> Period:
-        """Returns the period to count in."""
+        """Returns the period that contains the present time, and creates it if necessary."""
         now_ms, periods = _now_ms(), self._periods
         start_ms = now_ms - now_ms % PERIOD_MS
-        # The clock may have been set back.
+        # Periods lie in the future if the clock has been set back.
         while periods and periods[-1].start_ms > start_ms:
             periods.pop()
         if not periods or periods[-1].start_ms < start_ms:

@@ -16,32 +16,40 @@ _NEVER_ANSWERED: Final = (ApiKey.PRODUCE, ApiKey.METADATA)
 
 
 def refusal(api_key: ApiKey, version: int, message: str) -> Sparse | None:
-    """INVALID_REQUEST for the request or, failing that, in one unnamed result that has a message.
+    """Returns a response that refuses a whole request with INVALID_REQUEST.
 
-    None if the response has a place for neither, so that the connection has to be closed.
+    The code goes into the response's top-level `error_code`. If the schema has none, the response
+    gets a single unnamed result, in the first nested array whose items have an `error_message`.
+    `message` is included if it can stand beside the code.
+
+    Returns None if the API cannot carry a refusal, so that the connection has to be closed.
     """
     if api_key in _NEVER_ANSWERED:
         return None
     schema: Any = load_response_schema(api_key, version)
-    path = () if "error_code" in schema.__dataclass_fields__ else _path_to_message(schema)
-    if path is None:
+    path_to_code = () if "error_code" in schema.__dataclass_fields__ else _path_to_message(schema)
+    if path_to_code is None:
         return None
     answer = Sparse(error_code=ErrorCode.invalid_request)
-    if _path_to_message(schema) == path:
+    if _path_to_message(schema) == path_to_code:
         answer["error_message"] = message
-    for name in reversed(path):
+    for name in reversed(path_to_code):
         answer = Sparse({name: [answer]})
     return answer
 
 
 @functools.cache
 def _path_to_message(schema: Any) -> tuple[str, ...] | None:
-    """The names of the arrays that lead to the first struct with an error message."""
+    """Returns the names of the nested arrays that lead to the first struct with `error_message`.
+
+    The path is empty if `schema` itself has that field, and None if no struct has it.
+    """
     if "error_message" in schema.__dataclass_fields__:
         return ()
     for name, hint in typing.get_type_hints(schema).items():
         if typing.get_origin(array := without_none(hint)) is tuple:
             item = typing.get_args(array)[0]
+            # Only kio's structs have `__flexible__`; arrays of plain values are skipped.
             if hasattr(item, "__flexible__") and (rest := _path_to_message(item)) is not None:
                 return (name, *rest)
     return None

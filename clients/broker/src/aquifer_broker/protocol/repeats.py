@@ -15,10 +15,14 @@ _TOPIC: Final = attrgetter("topic_key")
 
 @dataclass(frozen=True, slots=True)
 class _Names:
-    """An array of a request and, with `inner_field`, an array in each of its items.
+    """Describes where a request names things: in the array `field`, whose items `key` identifies.
 
-    Of repeated items the first keeps its place and the last its values, as in a map of Kafka's.
-    With `empty_is_all`, an empty inner array selects everything.
+    Each item may have an inner array, `inner_field`, whose elements `inner_key` identifies; an
+    example is the partitions of a topic. With `empty_is_all`, an empty inner array selects
+    everything.
+
+    Of repeated items, the first determines the position and the last the values, as in Kafka's
+    maps.
     """
 
     field: str
@@ -28,6 +32,7 @@ class _Names:
     empty_is_all: bool = False
 
     def has_repeats(self, items: Sequence[Any]) -> bool:
+        """Returns whether an item, or an element of one item's inner array, occurs twice."""
         if len(items) > 1 and len(set(map(self.key, items))) < len(items):
             return True
         if self.inner_field is not None:
@@ -41,16 +46,17 @@ class _Names:
         by_key: dict[Hashable, list[Any]] = {}
         for item in items:
             by_key.setdefault(self.key(item), []).append(item)
-        return tuple(map(self._one_of, by_key.values()))
+        return tuple(map(self._merge_repeats, by_key.values()))
 
-    def _one_of(self, same: Sequence[Any]) -> Any:
+    def _merge_repeats(self, repeats: Sequence[Any]) -> Any:
+        """Returns the last repeat of an item, with the union of the inner arrays of all its repeats."""
         if self.inner_field is None:
-            return same[-1]
-        arrays = [getattr(repeat, self.inner_field) for repeat in same]
+            return repeats[-1]
+        arrays = [getattr(repeat, self.inner_field) for repeat in repeats]
         if self.empty_is_all and not all(arrays):
             arrays = []
         inner = {self.inner_key(element): element for array in arrays for element in array}
-        return replace(same[-1], **{self.inner_field: tuple(inner.values())})
+        return replace(repeats[-1], **{self.inner_field: tuple(inner.values())})
 
 
 _NAMES: Final[Mapping[ApiKey, _Names]] = {

@@ -1,4 +1,11 @@
-"""Shares `queued.max.request.bytes` among connections."""
+"""Shares `queued.max.request.bytes`, the memory for incoming requests, among connections.
+
+A request is *large* if it exceeds `ORDINARY_FRAME_BYTES`, and otherwise *ordinary*. It is read
+*ahead* if an earlier request of its connection is still in progress. *Spare* memory is the unused
+part of the first half of the budget; large requests and reading ahead may use no more. A *turn*
+lets one ordinary and one large request at a time complete regardless of the budget, so that
+incomplete requests cannot deadlock.
+"""
 
 from collections.abc import Callable, Hashable
 from typing import Final
@@ -22,7 +29,7 @@ class RequestBudget:
 
     Attributes:
         waiting: the requests that cannot go on until others release memory.
-        waiting_large: those of them that are large, in order of arrival.
+        waiting_large: the waiting requests that are large, in order of arrival.
         preallocated_bytes: the size of the incomplete requests that got their whole buffer in advance.
     """
 
@@ -94,7 +101,11 @@ class Claim:
         return self._has_turn
 
     def read_limit(self, *, is_ahead: bool) -> int:
-        """The maximum number of bytes that the next read may take."""
+        """Returns the maximum number of bytes that the next read of this request may take.
+
+        The limit is the whole request if it has a turn or all its memory. Otherwise it is the
+        memory that is available to the request, but at least `_MIN_READ_BYTES`.
+        """
         if self._has_turn or self.held_bytes == self.size_bytes:
             return self.size_bytes
         budget = self._budget
@@ -108,7 +119,12 @@ class Claim:
             self.held_bytes = received_bytes
 
     def may_read(self, *, is_ahead: bool) -> bool:
-        """Whether more may be read now. If not, the request waits, unless it `is_ahead` of another."""
+        """Returns whether more of this request may be read now.
+
+        If not, the request is queued, and `resume` is called when its wait ends. A request that is
+        being read ahead (`is_ahead`) is not queued. An ordinary request does not overtake other
+        ordinary requests that are waiting.
+        """
         budget, missing_bytes = self._budget, self.size_bytes - self.held_bytes
         if self._has_turn or not missing_bytes:
             return True
@@ -120,6 +136,7 @@ class Claim:
         elif missing_bytes <= budget.free_bytes and len(budget.waiting) == len(
             budget.waiting_large
         ):
+            # The rest fits, and every waiting request is a large one.
             return True
         return self._queue(missing_bytes)
 
@@ -130,7 +147,10 @@ class Claim:
         self._resume()
 
     def end_receiving(self) -> None:
-        """Leaves every queue, as the request is complete or abandoned. Idempotent."""
+        """Gives up the preallocation and all queues once the request is complete or abandoned.
+
+        Idempotent.
+        """
         budget = self._budget
         if self.is_preallocated:
             self.is_preallocated = False
@@ -149,7 +169,10 @@ class Claim:
             self._turn.release()
 
     def _queue(self, missing_bytes: int) -> bool:
-        """Asks for a turn and, if the request is ordinary, for its memory. True if granted at once."""
+        """Asks for a turn and, if the request is ordinary, also for its missing memory.
+
+        Returns True if either is granted at once. Otherwise the request is registered as waiting.
+        """
         budget = self._budget
         if not self._is_large and budget.memory.try_acquire(missing_bytes, self._sender):
             self.held_bytes = self.size_bytes

@@ -32,7 +32,8 @@ class _Opening:
     """An accepted socket that has no protocol yet. Implements `Occupant`.
 
     Attributes:
-        stop_waiting: set while it waits for the first byte of TLS, without buffers or a task.
+        stop_waiting: Closes the socket. It is set only while the socket waits for the first byte of
+            TLS, when it has neither buffers nor a task.
     """
 
     __slots__ = ("last_active_s", "slot", "socket", "stop_waiting")
@@ -53,7 +54,12 @@ class _Opening:
 
 
 class Acceptor:
-    """Gives each admitted connection a protocol, which must take over its `Slot` in `connection_made`."""
+    """Accepts connections, and gives an asyncio protocol to each one that `admission` admits.
+
+    A `Slot` is a connection's place in the connection limits. The protocol must take over the slot
+    in `connection_made`. A TLS connection is *silent* until its first byte arrives, and its
+    handshake starts only then.
+    """
 
     def __init__(
         self,
@@ -109,6 +115,10 @@ class Acceptor:
         self._pause = self._loop.call_later(delay_s, self._resume)
 
     def _accept(self, listening: socket.socket) -> None:
+        """Accepts a few pending connections, and starts to open those that are admitted.
+
+        Accepting pauses if the connection rate is exceeded or `accept` fails.
+        """
         for _ in range(_ACCEPTS_PER_ITERATION):
             if delay_s := self._admission.delay_s(self._listener):
                 self._pause_for(delay_s)
@@ -138,19 +148,20 @@ class Acceptor:
         self._loop.add_reader(opening.socket.fileno(), self._first_byte_arrived, opening)
 
     def _first_byte_arrived(self, opening: _Opening) -> None:
+        """Starts the TLS handshake of a readable socket, or closes it if the client is gone or late."""
         try:
-            has_left = not opening.socket.recv(1, socket.MSG_PEEK)
+            has_hung_up = not opening.socket.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
             return
         except OSError:
-            has_left = True
-        left_s = opening.last_active_s + self._handshake_timeout_s - time.monotonic()
-        if has_left or left_s <= 0:
+            has_hung_up = True
+        remaining_s = opening.last_active_s + self._handshake_timeout_s - time.monotonic()
+        if has_hung_up or remaining_s <= 0:
             self._close_silent(opening)
         else:
             self._end_silence(opening)
             self._admission.heard_from(opening.slot)
-            self._open(opening, left_s)
+            self._open(opening, remaining_s)
 
     def _end_silence(self, opening: _Opening) -> None:
         opening.stop_waiting = None
@@ -166,11 +177,17 @@ class Acceptor:
         self._handshakes[opening] = self._loop.create_task(self._handshake(opening, timeout_s))
 
     async def _handshake(self, opening: _Opening, timeout_s: float | None) -> None:
+        """Sets the socket's options, runs the TLS handshake if there is one, and attaches a protocol.
+
+        A failed TLS handshake is written to the audit log. The slot is released unless the protocol
+        has taken it over.
+        """
         slot = opening.slot
         try:
             with suppress(OSError):
                 opening.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            # A consumer may leave a response unread between its polls.
+            # Keep-alive probes detect a dead peer. A stall is allowed, because a consumer may
+            # leave a response unread between its polls.
             end_when_silent(opening.socket, interval_s=_PROBE_INTERVAL_S, may_stall=True)
             await self._loop.connect_accepted_socket(
                 lambda: self._protocol(slot),

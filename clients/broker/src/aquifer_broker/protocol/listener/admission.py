@@ -72,44 +72,52 @@ class Slot:
 
 
 class _Logins:
-    """The connections of a listener that have not logged in, oldest first."""
+    """The connections of a listener that have not logged in, oldest first.
+
+    They are also grouped by client host and by whether they have sent anything.
+    """
 
     def __init__(self) -> None:
         self.slots: OrderedDict[Slot, None] = OrderedDict()
-        self._alike: defaultdict[tuple[str, bool], OrderedDict[Slot, None]] = defaultdict(
+        self._groups: defaultdict[tuple[str, bool], OrderedDict[Slot, None]] = defaultdict(
             OrderedDict
         )
 
     def add(self, slot: Slot) -> None:
-        self.slots[slot] = self._alike[slot.host, slot.has_sent][slot] = None
+        self.slots[slot] = self._groups[slot.host, slot.has_sent][slot] = None
 
     def discard(self, slot: Slot) -> None:
         if slot in self.slots:
             key = (slot.host, slot.has_sent)
-            del self.slots[slot], self._alike[key][slot]
-            if not self._alike[key]:
-                del self._alike[key]
+            del self.slots[slot], self._groups[key][slot]
+            if not self._groups[key]:
+                del self._groups[key]
 
     def suspects(self, host: str) -> list[OrderedDict[Slot, None]]:
-        """The groups of unauthenticated connections that a flood would be in: those from `host`,
-        and those from the oldest connection's host.
+        """Returns the groups of connections that a flood would be in.
+
+        These are the groups from `host`, and the groups from the oldest connection's host.
         """
         if not self.slots:
             return []
         hosts = (next(iter(self.slots)).host, host)
         keys = [(address, has_sent) for address in hosts for has_sent in (False, True)]
-        return [self._alike[key] for key in keys if key in self._alike]
+        return [self._groups[key] for key in keys if key in self._groups]
 
 
 class Admission:
-    """Counts connections from accept, and enforces `ConnectionLimits`.
+    """Counts connections from the moment of accept, and enforces `ConnectionLimits`.
 
     When the broker or a listener is full, a new connection replaces one that has not logged in; if
-    there is none, it is refused. Connections take at most half of the limit of open files, and none of
-    the last eighth.
+    there is no such connection, the new one is refused. Connections take at most half of the limit
+    of open files, and no descriptor from the last eighth of that limit.
 
-    The `protected` listener, which is the brokers' own, is exempt from the broker-wide count and rate.
-    Its connections count once they have logged in, and then displace the least recently used others.
+    The `protected` listener, which is the brokers' own, is exempt from the broker-wide count and
+    rate. Its connections count toward the total once they have logged in, and then displace the
+    least recently used connections of other listeners.
+
+    `_logins` holds the connections that have not logged in yet. `_rates` limits how fast
+    connections are created, by listener name; the key None is the broker-wide rate.
     """
 
     def __init__(self, limits: ConnectionLimits, *, protected: str | None = None) -> None:
@@ -123,14 +131,17 @@ class Admission:
         self.configure(limits)
 
     def configure(self, limits: ConnectionLimits) -> None:
-        """Applies all limits except the overrides. As in Kafka, only a lower broker-wide count closes connections."""
+        """Applies all limits except the per-address overrides, which `override` sets.
+
+        As in Kafka, existing connections are closed only if they exceed the broker-wide count.
+        """
         self._limits = limits
         rates: dict[str | None, int] = {None: limits.rate}
         rates.update(limits.listener_rates.items())
         former, self._rates = self._rates, {}
         for name, rate in rates.items():
             if rate < INT_MAX:
-                # Kafka delays a connection by one second at most.
+                # The rate is at least 1, because Kafka delays a connection by one second at most.
                 bucket = self._rates[name] = former.get(name) or TokenBucket(max(1, rate))
                 bucket.set_rate(max(1, rate))
         self._close_excess()
@@ -148,9 +159,11 @@ class Admission:
         return min(1.0, max((bucket.delay_s() for bucket in self._buckets(listener)), default=0.0))
 
     def admit(self, slot: Slot, descriptor: int) -> bool:
-        """Counts a new connection until `release`.
+        """Admits a new connection, and counts it until `release`.
 
-        Returns False if it is refused, in which case the caller must close it.
+        If a limit is reached, this evicts the oldest connection of the largest suspect group that
+        has not logged in. Returns False if the new connection is refused, in which case the caller
+        must close it.
         """
         listener, host = slot.listener, slot.host
         for bucket in self._buckets(listener):
@@ -160,12 +173,14 @@ class Admission:
             self._report(slot, Limit.ADDRESS, per_address)
             return False
         if reached := self._limit_reached(listener, descriptor):
-            limit, max_count, rivals = reached
-            groups = [group for name in rivals for group in self._logins[name].suspects(host)]
-            if not groups:
+            limit, max_count, evictable_listeners = reached
+            suspect_groups = [
+                group for name in evictable_listeners for group in self._logins[name].suspects(host)
+            ]
+            if not suspect_groups:
                 self._report(slot, limit, max_count)
                 return False
-            largest = max(groups, key=len)
+            largest = max(suspect_groups, key=len)
             self._evict(next(iter(largest)), limit, max_count)
         self._slots[listener].add(slot)
         self._logins[listener].add(slot)
@@ -206,25 +221,36 @@ class Admission:
     def _limit_reached(
         self, listener: str, descriptor: int
     ) -> tuple[Limit, int, Collection[str]] | None:
-        """A limit that leaves no room, its value, and the listeners whose connections could make some."""
-        files, count = open_files_limit(), self.count(listener)
-        own = (listener,)
+        """Returns the limit that leaves no room for a new connection, or None if there is room.
+
+        The result has the limit, its value, and the listeners on which an eviction would make room.
+        `descriptor` is the new connection's file descriptor.
+        """
+        max_open_files, count = open_files_limit(), self.count(listener)
+        this_listener = (listener,)
         if count >= (max_count := self._limits.listener_connections.get(listener, INT_MAX)):
-            return Limit.LISTENER, max_count, own
+            return Limit.LISTENER, max_count, this_listener
         max_count = LOGINS_IN_PROGRESS.most
+        # The broker-wide count does not bound the protected listener, so it has caps of its own: a
+        # sixteenth of the open files for logins in progress, and a quarter for all connections.
         if listener == self._protected:
             max_count = min(
-                max_count, max(_FEW_CONNECTIONS, min(files // 16, self._limits.connections // 2))
+                max_count,
+                max(_FEW_CONNECTIONS, min(max_open_files // 16, self._limits.connections // 2)),
             )
         if len(self._logins[listener].slots) >= max_count:
-            return Limit.LOGINS, max_count, own
+            return Limit.LOGINS, max_count, this_listener
         if listener == self._protected:
-            return (Limit.OPEN_FILES, files // 4, own) if count >= files // 4 else None
-        total, (limit, max_count) = self._total(), self._broker_limit(files)
+            return (
+                (Limit.OPEN_FILES, max_open_files // 4, this_listener)
+                if count >= max_open_files // 4
+                else None
+            )
+        total, (limit, max_count) = self._total(), self._broker_limit(max_open_files)
         if total >= max_count:
             return limit, max_count, self._unprotected()
         # A new descriptor has the lowest free number, so all below it are in use.
-        if descriptor >= files - files // 8 and total >= _FEW_CONNECTIONS:
+        if descriptor >= max_open_files - max_open_files // 8 and total >= _FEW_CONNECTIONS:
             return Limit.OPEN_FILES, total, self._unprotected()
         return None
 
@@ -241,6 +267,10 @@ class Admission:
         return sum(map(len, self._slots.values())) - uncounted
 
     def _close_excess(self) -> None:
+        """Evicts connections of unprotected listeners until the broker-wide count is within its limit.
+
+        Connections that have not logged in go first, and then the least recently active ones.
+        """
         limit, max_count = self._broker_limit(open_files_limit())
         if (excess := self._total() - max_count) <= 0:
             return
@@ -258,6 +288,7 @@ class Admission:
         slot.occupant.abort()
 
     def _report(self, slot: Slot, limit: Limit, max_count: int) -> None:
+        """Counts a refused or evicted connection, and logs it at a limited rate."""
         connection_refused(slot.listener, limit)
         key, now_s = (slot.listener, limit), time.monotonic()
         if key not in self._logged_s or now_s - self._logged_s[key] >= _LOG_INTERVAL_S:

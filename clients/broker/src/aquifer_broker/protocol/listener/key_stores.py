@@ -29,7 +29,11 @@ class KeyStores(TlsMaterial):
 def read_key_stores(
     keystore: Path, key: Path, truststore: Path | None, value: Callable[[str], Any]
 ) -> KeyStores:
-    """Reads and checks PEM, PKCS12 or JKS files. `value` looks up the listener's settings.
+    """Reads and checks a listener's key store and trust store, which are PEM, PKCS12 or JKS files.
+
+    `key` is the file with the private key, which is `keystore` unless a PEM key has a file of its
+    own. `value` looks up the listener's settings. They are translated into Kafka client properties,
+    for the reader of such properties to parse.
 
     Raises:
         InvalidConfigurationError: A file is unusable, or a setting does not fit its format.
@@ -48,6 +52,7 @@ def read_key_stores(
         is_jks = keystore.read_bytes().startswith(jks.MAGIC)
     except OSError as error:
         raise _invalid(f"{error.filename} cannot be read: {error.strerror}") from None
+    # The property was set above only if the key store is not PEM.
     if (password := properties.get("ssl.keystore.password")) is not None:
         if key != keystore:
             raise _invalid(f"{keystore} is not PEM, so it must have the key; unset {KEY_LOCATION}")
@@ -76,6 +81,7 @@ def read_key_stores(
 
 
 def _store_password(store: str, value: Callable[[str], Any]) -> str:
+    """Returns the password of the "keystore" or "truststore", from its password file or setting."""
     key = f"aquifer.ssl.{store}.password.file"
     if not (file := value(key)):
         return value(f"ssl.{store}.password") or ""

@@ -103,8 +103,9 @@ class KafkaServer:
         await asyncio.sleep(0.001)
 
     async def close_idle(self) -> None:
-        """Closes connections without traffic for `connections.max.idle.ms`, or that block others;
-        called periodically.
+        """Closes connections that are stalled, or have had no traffic for `connections.max.idle.ms`.
+
+        It is called periodically.
         """
         await self.close_stalled()
         oldest_s = time.monotonic() - self._max_idle_s
@@ -113,8 +114,10 @@ class KafkaServer:
                 connection.abort()
 
     async def close_stalled(self) -> None:
-        """Closes stalled connections, and ends large long polls, while others wait for request
-        budget. It is called periodically.
+        """Frees request memory if other requests are waiting for it. It is called periodically.
+
+        Connections that have held up others for `max_stall_s` are closed, and long polls whose
+        requests are large are ended early.
         """
         if not self.budget.waiting:
             return

@@ -98,7 +98,10 @@ class ListenerTls:
         return self._client_context
 
     async def look(self) -> None:
-        """Reloads changed files for subsequent connections. Never raises."""
+        """Reloads the TLS files if they have changed, for subsequent connections. Never raises.
+
+        If the new files are unusable, this logs one warning and keeps the previous contexts.
+        """
         self._files.look()
         if self._files.material is self._stores:
             return
@@ -113,7 +116,7 @@ class ListenerTls:
         self._refused = False
 
     def _build_contexts(self) -> None:
-        """Replaces both contexts with ones for the files last read, or neither if that fails."""
+        """Builds the server and client contexts from the files last read. A failure replaces neither."""
         stores = self._files.material
         assert isinstance(stores, KeyStores)
         trust = stores.trust
@@ -127,6 +130,7 @@ class ListenerTls:
 
 
 def _missing(key: str, user: str, content: str) -> InvalidConfigurationError:
+    """Returns the error for the unset setting `key`, whose file `user` needs for `content`."""
     return InvalidConfigurationError(
         f"{key} is missing: {user} needs a PEM, PKCS12 or JKS file with {content}",
         metadata={"key": key, "value": ""},
