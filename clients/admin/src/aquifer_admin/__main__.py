@@ -13,11 +13,11 @@ def main() -> None:
     with exiting_on_interrupt("aquifer"):
         # Where Hypothesis is installed, kio would load it and write a cache into the working directory.
         sys.modules.setdefault("hypothesis", None)  # type: ignore[arg-type]
-        gc.disable()  # imports leave next to no garbage
+        gc.disable()  # Collecting would only slow the imports, which leave next to no garbage.
         from aquifer_admin import catalog, cli
 
-        if needed := catalog.needed_by(sys.argv[1:]):
-            catalog.build_app(needed)
+        if commands_to_load := catalog.needed_by(sys.argv[1:]):
+            catalog.build_app(commands_to_load)
             _configure_logging()
         gc.freeze()
         gc.enable()

@@ -58,8 +58,8 @@ _PANELS: Final = {
     },
 }
 COMMANDS: Final = {name: text for panel in _PANELS.values() for name, text in panel.items()}
-"""The first paragraph of each one's help. Its module in `commands` has an `app`, which has a help
-text only if it is a group.
+"""The first paragraph of each command's help. A command's module has an `app`, which has a help
+text only if the command is a group.
 """
 _ELSEWHERE: Final = {
     "console": "serve_console",
@@ -82,7 +82,10 @@ def needed_by(arguments: Sequence[str]) -> tuple[str, ...]:
 
 @cache
 def build_app(loaded: tuple[str, ...]) -> typer.Typer:
-    """The application. Commands other than `loaded` only appear in its help and suggestions."""
+    """Builds the Typer application, importing only the commands in `loaded`.
+
+    The other commands are empty stand-ins, so that they appear in the help and in suggestions.
+    """
     app = typer.Typer(
         name="aquifer", cls=PlainGroup, no_args_is_help=True, pretty_exceptions_enable=False
     )
@@ -91,10 +94,11 @@ def build_app(loaded: tuple[str, ...]) -> typer.Typer:
         for name, summary in commands.items():
             if name not in loaded:
                 app.add_typer(typer.Typer(), name=name, help=summary, rich_help_panel=panel)
-            elif (own := importlib.import_module(module_of(name)).app).info.help:
-                app.add_typer(own, name=name, cls=PlainGroup, rich_help_panel=panel)
+            elif (command_app := importlib.import_module(module_of(name)).app).info.help:
+                # Only a group of subcommands has a help text of its own.
+                app.add_typer(command_app, name=name, cls=PlainGroup, rich_help_panel=panel)
             else:
-                app.registered_commands += own.registered_commands
+                app.registered_commands += command_app.registered_commands
     return app
 
 

@@ -20,7 +20,7 @@ def __getattr__(name: str) -> typer.Typer:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run one command line; report any failure as one line on standard error."""
+    """Runs one command line and returns its exit code. A failure is one line on standard error."""
     try:
         given = sys.argv[1:] if arguments is None else arguments
         _check_text(given)
@@ -55,6 +55,7 @@ def _check_text(arguments: list[str]) -> None:
 
 
 def _refuse(error: typer.TyperException) -> int:
+    """Prints an error of the argument parser, with a hint for wrong usage, and returns its exit code."""
     text = error.format_message()
     # An error without text means that no command was given and help was shown.
     if text:

@@ -15,12 +15,12 @@ from aquifer_admin.output.values import counted
 
 _ANY: Final = 1
 _EVERY_ACL: Final = Acl(_ANY, None, _ANY, None, None, _ANY, _ANY)  # type: ignore[arg-type]
-_AT_ONCE: Final = 500
-"""Fits the limits of one request on both kinds of broker."""
+_ACLS_PER_REQUEST: Final = 500
+"""This many ACLs fit the limits of one request, on broker nodes and on Apache Kafka."""
 
 
 async def read_acls(cluster: KafkaCluster, broker: Address | None = None) -> list[Acl]:
-    """Lists all ACLs, sorted, as one broker or any has them."""
+    """Returns all ACLs, sorted. Asks `broker` if it is given, and otherwise any broker."""
     ask = partial(cluster.ask, broker) if broker else cluster.ask_any
     response = await ask("describe_acls", **_filter(_EVERY_ACL))
     check(response, "list ACLs", "describe")
@@ -30,11 +30,15 @@ async def read_acls(cluster: KafkaCluster, broker: Address | None = None) -> lis
 
 
 async def read_grants(cluster: KafkaCluster, users: Collection[str]) -> list[Acl]:
-    """Lists the ACLs that allow something to these users by name. A cluster without an authorizer has none."""
+    """Returns the ALLOW ACLs whose principal is one of `users`, without those for `User:*`.
+
+    Returns an empty list if the cluster has no authorizer.
+    """
     try:
         acls = await read_acls(cluster) if users else []
     except PreconditionError as error:
-        if error.reason is not ErrorReason.INVALID_CONFIGURATION:
+        has_authorizer = error.reason is not ErrorReason.INVALID_CONFIGURATION
+        if has_authorizer:
             raise
         return []
     principals = {f"User:{user}" for user in users} - {"User:*"}
@@ -46,42 +50,51 @@ async def read_grants(cluster: KafkaCluster, users: Collection[str]) -> list[Acl
 
 
 async def create_acls(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
-    """Creates ACLs. Idempotent; after a failure, some of them may exist."""
-    for start in range(0, len(acls), _AT_ONCE):
-        creations = [acl._asdict() for acl in acls[start : start + _AT_ONCE]]
+    """Creates ACLs, in batches. Idempotent.
+
+    After a failure some of the ACLs may exist; the error says how many are known to.
+    """
+    for start in range(0, len(acls), _ACLS_PER_REQUEST):
+        creations = [acl._asdict() for acl in acls[start : start + _ACLS_PER_REQUEST]]
         for creation in creations:
             creation["resource_pattern_type"] = creation.pop("pattern_type")
-        stored = start
+        created_count = start
         try:
             results = (await cluster.ask_any("create_acls", creations=creations)).results
-            stored += sum(not result.error_code for result in results)
+            created_count += sum(not result.error_code for result in results)
             for result in results:
                 check(result, "create ACLs", "alter")
         except AquiferError as error:
-            raise _partly(error, stored, "created") from None
+            raise _with_progress(error, created_count, "created") from None
 
 
 async def delete_acls(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
-    """Removes exactly these, so that none that was created since the listing goes with them. Idempotent."""
-    for start in range(0, len(acls), _AT_ONCE):
-        filters = list(map(_filter, acls[start : start + _AT_ONCE]))
-        removed = start
+    """Deletes the given ACLs, in batches. Idempotent.
+
+    Each ACL gets an exact filter, so an ACL that was created after the caller listed them is not
+    deleted too. After a failure, the error says how many are known to be deleted.
+    """
+    for start in range(0, len(acls), _ACLS_PER_REQUEST):
+        filters = list(map(_filter, acls[start : start + _ACLS_PER_REQUEST]))
+        deleted_count = start
         try:
             results = (await cluster.ask_any("delete_acls", filters=filters)).filter_results
             matches = [match for result in results for match in result.matching_acls]
-            removed += sum(not match.error_code for match in matches)
+            deleted_count += sum(not match.error_code for match in matches)
             for outcome in (*results, *matches):
                 check(outcome, "delete ACLs", "alter")
         except AquiferError as error:
-            raise _partly(error, removed, "deleted") from None
+            raise _with_progress(error, deleted_count, "deleted") from None
 
 
-def _partly(error: AquiferError, done: int, verb: str) -> AquiferError:
+def _with_progress(error: AquiferError, done: int, verb: str) -> AquiferError:
+    """Returns `error`, with a note that `done` ACLs had already been changed, if any had."""
     text = f"{counted(done, 'ACL')} had been {verb}; see `aquifer acls list`"
     return extended(error, text) if done else error
 
 
 def _acl(resource: Any, entry: Any) -> Acl:
+    """Builds an ACL from a DescribeAcls response, whose `resource` has the first three fields."""
     return Acl(
         *(getattr(resource, name) for name in Acl._fields[:3]),
         *(getattr(entry, name) for name in Acl._fields[3:]),
@@ -89,6 +102,7 @@ def _acl(resource: Any, entry: Any) -> Acl:
 
 
 def _filter(acl: Acl) -> dict[str, Any]:
+    """Returns the fields of a Kafka ACL filter that has the values of `acl`."""
     return {
         "resource_type_filter": acl.resource_type,
         "resource_name_filter": acl.resource_name,

@@ -1,4 +1,9 @@
-"""Finds the rule that allows or denies an operation, with the broker's own evaluation."""
+"""Finds the rule that allows or denies an operation, with the ACL evaluation that brokers use.
+
+The *protected topic* is the remote log metadata topic. On broker nodes, only an ACL with that
+topic's full name allows changing it; a wildcard or a prefix does not. ACLs are *suspended* after a
+recovery until an operator confirms them, and meanwhile only super users are allowed anything.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -50,7 +55,10 @@ class Ground(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """An operation of a principal. Without a host, only ACLs for every host count."""
+    """The operation to explain: may this principal do it to this resource?
+
+    If `host` is None, only the ACLs for every host (`*`) count.
+    """
 
     principal: str
     operation: Operation
@@ -60,11 +68,13 @@ class Question:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Authorizer:
-    """The broker settings that decide beside the ACLs. None stands for unknown.
+    """The broker settings that decide a verdict together with the ACLs. None means unknown.
 
     Attributes:
-        why_unknown: completes "... is unknown, because".
-        has_other_principals: a plugin of Apache Kafka may match principals of another type than User.
+        allows_everyone: the value of `allow.everyone.if.no.acl.found`.
+        why_unknown: a clause that completes "... is unknown, because".
+        has_other_principals: a plugin of Apache Kafka may match principals of another type than
+            User.
         ignores_cidr: the brokers compare a host only as text, as Apache Kafka does before 4.4.
     """
 
@@ -99,7 +109,11 @@ class Explanation:
 
 
 async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
-    """The settings on which all brokers that answer agree."""
+    """Returns the authorizer settings of the brokers that show their configs.
+
+    The super users and `allow.everyone.if.no.acl.found` are None (unknown) if those brokers differ
+    in them. The other settings are the first broker's.
+    """
     answers = (await cluster.broker_configs(cluster.brokers)).values()
     configs = [answer for answer in answers if not isinstance(answer, AquiferError)]
     if not configs:
@@ -110,15 +124,20 @@ async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
     first = each_broker[0]
     if first.class_name == STANDARD_AUTHORIZER:
         first = replace(first, ignores_cidr=await _predates_cidr(cluster))
-    differing: dict[str, Any] = {
+    unknown_settings: dict[str, Any] = {
         name: None
         for name in ("super_users", "allows_everyone")
         if any(getattr(other, name) != getattr(first, name) for other in each_broker)
     }
-    return replace(first, **differing, why_unknown="brokers differ in it") if differing else first
+    return (
+        replace(first, **unknown_settings, why_unknown="brokers differ in it")
+        if unknown_settings
+        else first
+    )
 
 
 async def _predates_cidr(cluster: KafkaCluster) -> bool:
+    """Whether a broker says that it is Apache Kafka 4.3 or older. False if the request fails."""
     with suppress(AquiferError):
         response = await cluster.ask_any(
             "api_versions", client_software_name="aquifer", client_software_version="unknown"
@@ -131,10 +150,16 @@ async def _predates_cidr(cluster: KafkaCluster) -> bool:
 
 
 async def check_supported(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
-    """Raises `UsageError` for an ACL that only other brokers could match. Usual ACLs need no request."""
-    unusual = [acl for acl in acls if "/" in acl.host or not acl.principal.startswith("User:")]
-    authorizer = await read_authorizer(cluster) if unusual else Authorizer()
-    for acl in unusual:
+    """Raises `UsageError` for an ACL that this cluster's brokers could never match.
+
+    Only an ACL with a CIDR block, or with a principal of another type than User, depends on the
+    brokers. Their settings are read only if there is such an ACL.
+    """
+    broker_dependent = [
+        acl for acl in acls if "/" in acl.host or not acl.principal.startswith("User:")
+    ]
+    authorizer = await read_authorizer(cluster) if broker_dependent else Authorizer()
+    for acl in broker_dependent:
         check_principal_type(acl.principal, authorizer)
         if "/" in acl.host and authorizer.ignores_cidr:
             raise UsageError(
@@ -152,56 +177,69 @@ def check_principal_type(principal: str, authorizer: Authorizer) -> None:
 
 
 def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> Explanation:
-    """Decides as a broker does."""
+    """Returns the verdict that a broker would give on `question`, with the ACLs that decide it.
+
+    The notices of the result name unknown settings and other facts that could change the outcome.
+    """
     if question.principal in (authorizer.super_users or ()):
         return Explanation(allowed=True, ground=Ground.SUPER_USER)
     if authorizer.ignores_cidr:
-        # They still count as ACLs of their resources.
+        # An ACL with a CIDR block must match no host. It stays in the list, because a resource that
+        # has any ACL is not subject to `allow.everyone.if.no.acl.found`.
         acls = [
             acl._replace(host=f"{acl.host} (ignored)") if "/" in acl.host else acl for acl in acls
         ]
     index = AclIndex(acls, default=bool(authorizer.allows_everyone))
-    by_name = _is_protected(question) and bool(authorizer.on_broker_nodes)
-    found = _verdict(_decide(index, question, by_name=by_name), authorizer, by_name=by_name)
-    if by_name and found.allowed:
-        named = [acl for acl in found.deciding if acl.resource_name == question.resource[1]]
-        found = replace(found, deciding=named)
-    unknown = [_ALLOW_EVERYONE] if found.allowed is None else []
-    unknown += [_SUPER_USERS] if not found.allowed and authorizer.super_users is None else []
+    needs_full_name = _is_protected(question) and bool(authorizer.on_broker_nodes)
+    verdict = _verdict(
+        _decide(index, question, by_name=needs_full_name), authorizer, by_name=needs_full_name
+    )
+    if needs_full_name and verdict.allowed:
+        named = [acl for acl in verdict.deciding if acl.resource_name == question.resource[1]]
+        verdict = replace(verdict, deciding=named)
+    unknown = [_ALLOW_EVERYONE] if verdict.allowed is None else []
+    unknown += [_SUPER_USERS] if not verdict.allowed and authorizer.super_users is None else []
     notices = [
         *(
             f"{setting} could change this. It is unknown, because {authorizer.why_unknown}."
             for setting in unknown
         ),
-        *_reservations(question, found, authorizer),
-        *_other_ways(question, found, index),
+        *_caveats(question, verdict, authorizer),
+        *_alternative_permissions(question, verdict, index),
     ]
-    return replace(found, unknown=unknown, notices=notices)
+    return replace(verdict, unknown=unknown, notices=notices)
 
 
 def _authorizer(configs: Mapping[str, str]) -> Authorizer:
     """Reads the authorizer's settings from a broker's configs.
 
-    Apache Kafka lists the two keys only if they are set, and then hides their values.
+    Apache Kafka lists `super.users` and `allow.everyone.if.no.acl.found` only if they are set, and
+    then hides their values. An empty value from Apache Kafka therefore means unknown.
     """
-    on_nodes = bool(configs.get(_ONLY_ON_NODES))
-    users, everyone = configs.get(_SUPER_USERS), configs.get(_ALLOW_EVERYONE, "false")
-    listed = frozenset(filter(None, map(str.strip, (users or "").split(";"))))
+    is_broker_node = bool(configs.get(_ONLY_ON_NODES))
+    super_users_text, allow_everyone_text = (
+        configs.get(_SUPER_USERS),
+        configs.get(_ALLOW_EVERYONE, "false"),
+    )
+    super_users = frozenset(filter(None, map(str.strip, (super_users_text or "").split(";"))))
     builders = (value for key, value in configs.items() if key.endswith(_PRINCIPAL_BUILDER))
     has_plugins = (configs.get(_AUTHORIZER) or STANDARD_AUTHORIZER) != STANDARD_AUTHORIZER or any(
         builder not in _USUAL_BUILDERS for builder in builders
     )
     return Authorizer(
-        has_other_principals=has_plugins and not on_nodes,
-        super_users=None if users == "" and not on_nodes else listed,
-        allows_everyone=everyone.strip().lower() == "true" if everyone else None,
-        on_broker_nodes=on_nodes,
-        class_name=None if on_nodes else configs.get(_AUTHORIZER),
+        has_other_principals=has_plugins and not is_broker_node,
+        super_users=None if super_users_text == "" and not is_broker_node else super_users,
+        allows_everyone=allow_everyone_text.strip().lower() == "true"
+        if allow_everyone_text
+        else None,
+        on_broker_nodes=is_broker_node,
+        class_name=None if is_broker_node else configs.get(_AUTHORIZER),
         why_unknown="Apache Kafka hides its value",
     )
 
 
 def _decide(index: AclIndex, question: Question, *, by_name: bool = False) -> Decision:
+    """Evaluates `question` against the ACLs. With `by_name`, only the resource's full name allows."""
     host = java_host(question.host or "")
     return index.decide(
         question.principal, host, question.operation, *question.resource, by_name=by_name
@@ -209,48 +247,60 @@ def _decide(index: AclIndex, question: Question, *, by_name: bool = False) -> De
 
 
 def _verdict(decision: Decision, authorizer: Authorizer, *, by_name: bool) -> Explanation:
+    """Turns the ACLs' decision into an explanation that names the deciding rule.
+
+    `by_name` says that the question is about changing the protected topic on broker nodes.
+    """
     allows = sorted(acl for acl in decision.matching if acl.permission_type == Permission.ALLOW)
     denies = sorted(set(decision.matching).difference(allows))
-    found = Explanation(
+    base = Explanation(
         allowed=decision.allowed,
         ground=Ground.NO_MATCHING_ACL,
         other_hosts=sorted(decision.other_hosts),
     )
     if authorizer.is_suspended:
-        return replace(found, allowed=False, ground=Ground.SUSPENDED, overridden=allows)
+        return replace(base, allowed=False, ground=Ground.SUSPENDED, overridden=allows)
     if denies:
-        return replace(found, ground=Ground.DENY_ACL, deciding=denies, overridden=allows)
+        return replace(base, ground=Ground.DENY_ACL, deciding=denies, overridden=allows)
     if by_name and not decision.allowed:
-        return replace(found, ground=Ground.PROTECTED_TOPIC, overridden=allows)
+        return replace(base, ground=Ground.PROTECTED_TOPIC, overridden=allows)
     if allows:
-        return replace(found, ground=Ground.ALLOW_ACL, deciding=allows)
+        return replace(base, ground=Ground.ALLOW_ACL, deciding=allows)
     if not decision.has_acls:
-        return replace(found, allowed=authorizer.allows_everyone, ground=Ground.NO_ACL_ON_RESOURCE)
-    return found
+        return replace(base, allowed=authorizer.allows_everyone, ground=Ground.NO_ACL_ON_RESOURCE)
+    return base
 
 
 def _is_protected(question: Question) -> bool:
+    """Whether the operation does more to the protected topic than read or describe it."""
     is_metadata_topic = question.resource == (ResourceType.TOPIC, DEFAULT_NAME)
     return is_metadata_topic and question.operation not in INSPECTING
 
 
-def _reservations(question: Question, found: Explanation, authorizer: Authorizer) -> Iterator[str]:
+def _caveats(question: Question, verdict: Explanation, authorizer: Authorizer) -> Iterator[str]:
+    """Yields a sentence for each reason why the brokers might decide otherwise than `verdict`."""
     if authorizer.class_name not in (None, STANDARD_AUTHORIZER):
         yield f"This is the verdict of Kafka's StandardAuthorizer; the brokers use {authorizer.class_name}."
-    if found.allowed and authorizer.on_broker_nodes and authorizer.is_suspended is None:
+    if verdict.allowed and authorizer.on_broker_nodes and authorizer.is_suspended is None:
         yield "This assumes that no recovery has suspended the ACLs; `aquifer access confirm` shows that."
-    if found.allowed and authorizer.on_broker_nodes is None and _is_protected(question):
+    if verdict.allowed and authorizer.on_broker_nodes is None and _is_protected(question):
         yield "On broker nodes, only an ACL with this topic's full name allows changing it."
     if not authorizer.on_broker_nodes:
-        for host in sorted({acl.host for acl in found.deciding}):
+        for host in sorted({acl.host for acl in verdict.deciding}):
             if host != java_host(host):
                 yield f"Apache Kafka ignores an ACL for the host {host}; it must be written {java_host(host)}."
 
 
-def _other_ways(question: Question, found: Explanation, index: AclIndex) -> Iterator[str]:
-    """Names the second permission that brokers accept for some requests, if the principal has it."""
+def _alternative_permissions(
+    question: Question, verdict: Explanation, index: AclIndex
+) -> Iterator[str]:
+    """Yields a sentence if the operation is not allowed, but another permission has its effect.
+
+    Brokers accept Create or Delete on the cluster in place of the same on a topic, and Write on any
+    topic in place of IdempotentWrite.
+    """
     operation = question.operation
-    if found.allowed or found.ground in (Ground.SUSPENDED, Ground.PROTECTED_TOPIC):
+    if verdict.allowed or verdict.ground in (Ground.SUSPENDED, Ground.PROTECTED_TOPIC):
         return
     if (
         question.resource[0] == ResourceType.TOPIC

@@ -1,4 +1,4 @@
-"""Error codes in responses about ACLs, users and quotas."""
+"""Turns the error codes in Kafka's responses about ACLs, users and quotas into exceptions."""
 
 from typing import Any, Final
 
@@ -19,11 +19,11 @@ _INVALID: Final = (KafkaError.INVALID_REQUEST, KafkaError.UNACCEPTABLE_CREDENTIA
 
 
 def check(result: Any, task: str, needs: str) -> None:
-    """Raises the error of a response or of one of its elements, if it has one.
+    """Raises the error in `result`, which is a Kafka response or an element of one, if it has any.
 
     Args:
-        task: such as `list ACLs`.
-        needs: the operation on the cluster that allows the task.
+        task: what was attempted, for the message, such as `list ACLs`.
+        needs: the ACL operation on the cluster that the task requires, such as `describe`.
     """
     code, message = result.error_code, shortened(result.error_message or "")
     if code == KafkaError.CLUSTER_AUTHORIZATION_FAILED:

@@ -20,7 +20,10 @@ class Quota:
 
 
 async def read_quotas(cluster: KafkaCluster) -> list[Quota]:
-    """Lists all quotas, sorted by entity and key."""
+    """Lists all quotas, sorted by entity and key.
+
+    Each entity has its types in reverse alphabetical order, which puts `user` before `client-id`.
+    """
     response = await cluster.ask_any("describe_client_quotas", components=[], strict=False)
     check(response, "list quotas", "describe-configs")
     found = [
@@ -44,7 +47,10 @@ async def read_quotas(cluster: KafkaCluster) -> list[Quota]:
 async def alter_quotas(
     cluster: KafkaCluster, entity: Entity, values: Mapping[str, float | None], *, dry_run: bool
 ) -> None:
-    """Sets the values of one entity together; None removes one. In a dry run the broker only validates them."""
+    """Sets the quota `values` of one entity in one request. A value of None removes that quota.
+
+    In a dry run, the broker only validates the change.
+    """
     entry = {
         "entity": [{"entity_type": kind, "entity_name": name} for kind, name in entity.items()],
         "ops": [

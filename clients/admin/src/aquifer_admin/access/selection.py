@@ -1,4 +1,4 @@
-"""The ACLs that a command line names, exactly or as a filter."""
+"""Turns the options of `aquifer acls` into exact ACLs or a filter, and checks their values."""
 
 import ipaddress
 import itertools
@@ -41,7 +41,11 @@ _CONSUMER: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """The values of the options. One that is empty was not given."""
+    """The values of the options that select ACLs. An empty value means that the option was not given.
+
+    `producer` and `consumer` are *roles*: shorthands for the operations that `kafka-acls.sh` grants
+    to such a client.
+    """
 
     principals: Sequence[str] = ()
     resources: Sequence[Resource] = ()
@@ -54,7 +58,9 @@ class Selection:
     idempotent: bool = False
 
     def exact(self) -> list[Acl]:
-        """Every combination, in order. The defaults are ALLOW, literal names and the host `*`.
+        """Returns an ACL for every combination of the options' values, sorted.
+
+        The defaults are ALLOW, literal names and the host `*`.
 
         Raises:
             UsageError: an option is missing, or would have no effect.
@@ -80,7 +86,8 @@ class Selection:
         """Returns the ACLs that agree with every given option.
 
         Args:
-            applying: a resource also selects the wildcard and the prefixes that cover it, and a user `User:*`.
+            applying: also return the broader ACLs that apply to the selection: those with a
+                wildcard or a prefix that covers a selected resource, and those for `User:*`.
         """
         hosts = set(map(java_host, self.hosts))
         principals = {*self.principals, *(["User:*"] if applying and self.principals else [])}
@@ -95,6 +102,10 @@ class Selection:
         ]
 
     def _has_resource(self, acl: Acl, *, applying: bool) -> bool:
+        """Whether the ACL's resource agrees with the selected resources and with `--prefixed`.
+
+        With `applying`, a prefix or a wildcard that covers a selected resource agrees too.
+        """
         is_prefix = acl.pattern_type == PatternType.PREFIXED
         if not self.resources:
             return is_prefix or not self.prefixed
@@ -114,6 +125,7 @@ class Selection:
         return PatternType.PREFIXED if is_prefix else PatternType.LITERAL
 
     def _actions(self) -> Iterable[tuple[Resource, Operation]]:
+        """Returns the pairs of resource and operation, from either `--operation` or the roles."""
         if self.idempotent and not self.producer:
             raise UsageError("--idempotent needs --producer")
         if bool(self.operations) == (self.producer or self.consumer):
@@ -123,19 +135,26 @@ class Selection:
         )
 
     def _roles(self) -> Iterator[tuple[Resource, Operation]]:
-        kinds = {kind for kind, _ in self.resources}
-        if ResourceType.TOPIC not in kinds:
+        """Yields the pairs of resource and operation that `--producer` and `--consumer` stand for.
+
+        Raises:
+            UsageError: a role lacks a resource that it needs, or no role uses a given resource.
+        """
+        resource_kinds = {kind for kind, _ in self.resources}
+        if ResourceType.TOPIC not in resource_kinds:
             raise UsageError("--producer and --consumer need --topic")
-        if self.consumer and ResourceType.GROUP not in kinds:
+        if self.consumer and ResourceType.GROUP not in resource_kinds:
             raise UsageError("--consumer needs --group; give '*' for every group")
-        roles = list(itertools.compress((_PRODUCER, _CONSUMER), (self.producer, self.consumer)))
-        if idle := kinds.difference(*roles):
+        grants_of_roles = list(
+            itertools.compress((_PRODUCER, _CONSUMER), (self.producer, self.consumer))
+        )
+        if unused_kinds := resource_kinds.difference(*grants_of_roles):
             raise UsageError(
-                f"--{word(ResourceType, min(idle))} has no effect here: --producer takes topics and"
+                f"--{word(ResourceType, min(unused_kinds))} has no effect here: --producer takes topics and"
                 " transactional ids, and --consumer topics and groups"
             )
-        for role, resource in itertools.product(roles, self.resources):
-            yield from ((resource, operation) for operation in role.get(resource[0], ()))
+        for grants, resource in itertools.product(grants_of_roles, self.resources):
+            yield from ((resource, operation) for operation in grants.get(resource[0], ()))
         if self.idempotent:
             yield CLUSTER, Operation.IDEMPOTENT_WRITE
 
@@ -143,10 +162,10 @@ class Selection:
 def check_effective(acl: Acl) -> None:
     """Raises `UsageError` for an ACL that a broker would refuse, or would store and never match."""
     name = acl.resource_name
-    is_pattern = WILDCARD in name and acl.resource_type == ResourceType.TOPIC
-    if acl.pattern_type == PatternType.PREFIXED and (name == WILDCARD or is_pattern):
+    is_topic_with_star = WILDCARD in name and acl.resource_type == ResourceType.TOPIC
+    if acl.pattern_type == PatternType.PREFIXED and (name == WILDCARD or is_topic_with_star):
         raise UsageError(f"{shortened(name)!r} is no prefix; leave out the *, or --prefixed")
-    if is_pattern and name != WILDCARD:
+    if is_topic_with_star and name != WILDCARD:
         raise UsageError(
             f"* matches only on its own; for {shortened(name)!r}, give the start of the names and --prefixed"
         )
@@ -163,7 +182,7 @@ def check_effective(acl: Acl) -> None:
 
 
 def doubts_about(acl: Acl) -> Iterator[str]:
-    """Yields a sentence for each name that is legal, but looks like a pattern or a list."""
+    """Yields a warning for each name in the ACL that is legal, but looks like a pattern or a list."""
     names = {"principal": acl.principal.partition(":")[2]}
     if acl.resource_type in (ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID):
         names[word(ResourceType, acl.resource_type)] = acl.resource_name
@@ -184,6 +203,7 @@ def check_topic(name: str, *, is_prefix: bool = False) -> None:
 
 
 def _check_host(host: str) -> None:
+    """Raises `UsageError` unless `host` is `*`, or an address or CIDR block that a client can have."""
     if host == WILDCARD:
         return
     try:
@@ -232,7 +252,7 @@ def operation_of(text: str) -> Operation:
 
 
 def word(kind: type[IntEnum], value: int) -> str:
-    """A protocol value as the options spell it; its number if only a later Kafka knows it."""
+    """Returns an enum value as the options spell it, or its number if only a later Kafka knows it."""
     try:
         return kind(value).name.lower().replace("_", "-")
     except ValueError:
@@ -240,7 +260,10 @@ def word(kind: type[IntEnum], value: int) -> str:
 
 
 def java_host(host: str) -> str:
-    """An IPv6 address as Java prints it, because Apache Kafka compares the text. Others are unchanged."""
+    """Returns an IPv6 address as Java prints it, and any other host unchanged.
+
+    Apache Kafka compares hosts as text, so the spelling matters.
+    """
     try:
         address = ipaddress.IPv6Address(host)
     except ValueError:

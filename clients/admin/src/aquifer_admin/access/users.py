@@ -57,14 +57,21 @@ def plan_credentials(
     *,
     replace: bool,
 ) -> list[Credential]:
-    """The credentials to set. By default a new password replaces all of the user's, and keeps their iterations.
+    """Returns the credentials to write for a user's new password, given all `stored` credentials.
+
+    Without `mechanisms`, the password is set for every mechanism that the user has, or for the
+    default mechanism if the user is new. Without `iterations`, an existing credential keeps its
+    count.
 
     Raises:
-        InvalidRequestError: one exists, and `replace` is not set.
+        InvalidRequestError: the user has a credential for one of the mechanisms, and `replace` is
+            not set.
     """
-    own = {known.mechanism: known.iterations for known in stored if known.user == user}
-    wanted = sorted(set(mechanisms or own or [DEFAULT_MECHANISM]))
-    if not replace and (taken := own.keys() & wanted):
+    current_iterations = {
+        known.mechanism: known.iterations for known in stored if known.user == user
+    }
+    wanted = sorted(set(mechanisms or current_iterations or [DEFAULT_MECHANISM]))
+    if not replace and (taken := current_iterations.keys() & wanted):
         raise InvalidRequestError(
             f"user {shortened(user)!r} already has a password for {min(taken)}; pass --replace to change it"
         )
@@ -72,7 +79,7 @@ def plan_credentials(
         Credential(
             user=user,
             mechanism=mechanism,
-            iterations=iterations or own.get(mechanism, MIN_SCRAM_ITERATIONS),
+            iterations=iterations or current_iterations.get(mechanism, MIN_SCRAM_ITERATIONS),
         )
         for mechanism in wanted
     ]
@@ -81,10 +88,10 @@ def plan_credentials(
 def select_credentials(
     stored: Sequence[Credential], users: Sequence[str], mechanisms: Sequence[str] = ()
 ) -> list[Credential]:
-    """Returns the credentials of some users; all of theirs if `mechanisms` is empty.
+    """Returns the stored credentials of `users`, only for `mechanisms` if any are given.
 
     Raises:
-        InvalidRequestError: a user has none.
+        InvalidRequestError: one of the users has no such credential.
     """
     found = [
         credential
@@ -123,27 +130,40 @@ async def delete_credentials(cluster: KafkaCluster, credentials: Sequence[Creden
 
 @asynccontextmanager
 async def absence_confirmed(cluster: KafkaCluster, *, dry_run: bool) -> AsyncIterator[None]:
-    """Surrounds the search for users or ACLs to delete.
+    """Wraps a search for users or ACLs to delete, and checks that a "not found" is durable.
 
-    If it refuses, and a rebuild could still bring them back, raises that error instead.
+    A deletion takes effect even if its request fails because the store is down. The repeated
+    command then finds nothing, although a rebuild from the bucket could still bring the user or ACL
+    back.
 
-    A deletion takes effect even if its request fails because the store is down. A broker answers
-    the next change, here one without an effect, only once the bucket has every earlier one.
+    So if the search raises `InvalidRequestError`, this deletes a credential that does not exist. A
+    broker answers that change only once the bucket has every earlier change. If the deletion fails
+    for another reason than a missing permission, its error is raised instead of the search's.
     """
     try:
         yield
     except InvalidRequestError:
-        unused = {"name": secrets.token_hex(_SALT_BYTES), "mechanism": _NUMBERS[DEFAULT_MECHANISM]}
+        nonexistent = {
+            "name": secrets.token_hex(_SALT_BYTES),
+            "mechanism": _NUMBERS[DEFAULT_MECHANISM],
+        }
         if not dry_run:
             with suppress(PermissionDeniedError):
-                await _alter(cluster, "deletions", [unused], task="confirm earlier deletions")
+                await _alter(cluster, "deletions", [nonexistent], task="confirm earlier deletions")
         raise
 
 
 async def _alter(
     cluster: KafkaCluster, field: str, changes: Sequence[dict[str, Any]], task: str = ""
 ) -> None:
-    """Sends one request for each change, because a request may name a user only once."""
+    """Applies changes of credentials, each in its own request, which may name a user only once.
+
+    Deleting a credential that does not exist is no error.
+
+    Args:
+        field: the request's field for the changes, `deletions` or `upsertions`.
+        task: what an error message says was attempted; by default, changing the user.
+    """
     for done, change in enumerate(changes):
         fields = {"deletions": [], "upsertions": [], field: [change]}
         try:

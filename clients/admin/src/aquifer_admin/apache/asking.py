@@ -1,4 +1,7 @@
-"""Asks Apache Kafka's admin API for brokers, topics, settings, offsets and sizes."""
+"""Asks Apache Kafka's admin API for brokers, topics, settings, offsets and sizes.
+
+The answers are collected in an `Asked`. A *log* is the log of one partition.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -44,6 +47,8 @@ _SOURCES: Final = {
 }
 """By the number of Kafka's `ConfigSource`."""
 _TOPICS_AT_ONCE: Final = 200
+_EPOCH_MS: Final = 0
+"""The earliest timestamp, for which ListOffsets finds a log's first record and its time."""
 _TIERING_KEYS: Final = (
     *(REMOTE_STORAGE_ENABLE, "remote.log.copy.disable", "cleanup.policy"),
     *("remote.log.delete.on.disable", "unclean.leader.election.enable"),
@@ -59,27 +64,32 @@ _TIERING_KEYS: Final = (
 async def connect_to_apache(
     session: Session, nodes: Snapshot
 ) -> AsyncIterator[KafkaCluster | None]:
-    """Connects to the cluster at `--bootstrap`.
+    """Yields a connection to the Apache Kafka cluster at `--bootstrap`.
 
-    Yields None if there is no such option, or it names the broker nodes.
+    Yields None if the option was not given, or if it points to Aquifer's broker nodes, whose
+    metadata is `nodes`.
     """
     given = session.options.kafka
     settings = ClientSettings.read(given.bootstrap, given.command_config, given.properties)
-    ours = {(endpoint.host, endpoint.port) for node in nodes.brokers for endpoint in node.endpoints}
-    if not settings.bootstrap or ours.intersection(settings.bootstrap):
+    node_addresses = {
+        (endpoint.host, endpoint.port) for node in nodes.brokers for endpoint in node.endpoints
+    }
+    if not settings.bootstrap or node_addresses.intersection(settings.bootstrap):
         yield None
         return
     async with connect(session, settings) as cluster:
         # The id alone is not enough: broker nodes can recover the cluster of an Apache Kafka.
-        is_ours = cluster.cluster_id == nodes.cluster_id and ours & set(cluster.brokers.values())
-        yield None if is_ours else cluster
+        is_broker_nodes = cluster.cluster_id == nodes.cluster_id and node_addresses & set(
+            cluster.brokers.values()
+        )
+        yield None if is_broker_nodes else cluster
 
 
 async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -> Asked:
-    """Asks about all topics, or the one with a name.
+    """Returns a cluster's brokers and topics with their configs: all topics, or only `topic`.
 
-    Without `logs` there are no offsets and sizes. With them, a request for all topics reads only
-    the configs of tiering.
+    With `logs`, the result also has each partition's offsets, sizes and growth. With `logs` and for
+    all topics, only the configs that concern tiering are read.
     """
     response = await cluster.describe(None if topic is None else [topic])
     for described in response.topics:
@@ -104,9 +114,10 @@ async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -
 
 
 async def ask_metadata_levels(cluster: KafkaCluster, broker_ids: Iterable[int]) -> dict[int, int]:
-    """Returns the highest `metadata.version` that each of these brokers supports, if it says.
+    """Returns the highest `metadata.version` that each broker supports, by broker id.
 
-    No request tells a broker's release.
+    This hints at a broker's release, which no request reveals. A broker that fails or does not list
+    the feature is left out.
     """
     levels = {}
 
@@ -127,7 +138,11 @@ async def ask_metadata_levels(cluster: KafkaCluster, broker_ids: Iterable[int]) 
 
 
 async def ask_group_offsets(session: Session, topic: str) -> TopicPositions:
-    """Lists a topic's offsets of the groups that the cluster at `--bootstrap` lets its user describe."""
+    """Returns the offsets that the groups of the cluster at `--bootstrap` have in a topic.
+
+    Only groups that the login may describe are included. The number of groups that are read is
+    limited, and the result counts the groups beyond that limit.
+    """
     async with connect_to_apache(session, await session.metadata.snapshot()) as cluster:
         if cluster is None:
             return TopicPositions()
@@ -165,7 +180,8 @@ async def ask_topic_settings(session: Session, topic: str) -> list[Setting]:
 async def is_unknown_to_all(cluster: KafkaCluster, topic_id: str) -> bool:
     """Whether every live broker says that no topic has the id.
 
-    One alone may lag, and a listing omits what ACLs hide.
+    One broker's answer is not enough, because its metadata may lag. A listing of topics is not
+    enough either, because it omits the topics that ACLs hide.
     """
     wanted = {"topic_id": UUID(bytes=KafkaUuid.parse(topic_id).raw), "name": None}
     responses = await in_parallel(
@@ -186,13 +202,14 @@ async def is_unknown_to_all(cluster: KafkaCluster, topic_id: str) -> bool:
 
 
 def _setting(config: Any) -> Setting:
+    """Converts an entry of a DescribeConfigs response, naming the broker property that it inherits."""
     source = _SOURCES.get(config.config_source, Source.DEFAULT)
-    is_of_broker = config.synonyms and source not in (Source.TOPIC, Source.DEFAULT)
+    is_inherited_from_broker = config.synonyms and source not in (Source.TOPIC, Source.DEFAULT)
     return Setting(
         name=config.name,
         value=None if config.is_sensitive else config.value,
         source=source,
-        broker_property=config.synonyms[0].name if is_of_broker else None,
+        broker_property=config.synonyms[0].name if is_inherited_from_broker else None,
     )
 
 
@@ -203,6 +220,11 @@ def _broker(described: Any) -> BrokerInfo:
 
 
 def _topic(described: Any, configs: Sequence[Any]) -> TopicInfo:
+    """Converts a topic of a Metadata response, given the entries of its DescribeConfigs response.
+
+    Only the configs that are set on the topic are kept, and `remote.storage.enable=true` from any
+    source.
+    """
     partitions = tuple(
         PartitionInfo(
             partition=row.partition_index,
@@ -228,7 +250,10 @@ def _topic(described: Any, configs: Sequence[Any]) -> TopicInfo:
 async def _ask_configs(
     cluster: KafkaCluster, names: Sequence[str], keys: Sequence[str] | None
 ) -> dict[str, list[Any]]:
-    """Returns the configs that have a value, for each topic that the user may describe."""
+    """Returns the configs that have a value, by name of each topic that the login may describe.
+
+    If `keys` is not None, only those configs are read.
+    """
     parts = await in_parallel(
         describe_configs(
             cluster.ask_any, TOPIC_RESOURCE, names[start : start + _TOPICS_AT_ONCE], keys
@@ -244,30 +269,41 @@ async def _ask_configs(
 
 
 async def _ask_offsets(cluster: KafkaCluster, asked: Asked) -> None:
-    led = {
+    """Fills `asked.offsets` with the offsets of each partition that has a leader.
+
+    A partition is left out if its log start, local log start or log end cannot be read. The highest
+    remote offset is -1 if there is none or it is unknown.
+    """
+    with_leader = {
         (topic.name, partition.partition): partition
         for topic in asked.snapshot.topics
         for partition in topic.partitions
         if partition.leader >= 0
     }
     configs = {topic.name: topic.configs for topic in asked.snapshot.topics}
-    tiered = [(name, n) for name, n in led if is_true(configs[name], REMOTE_STORAGE_ENABLE)]
+    tiered = [(name, n) for name, n in with_leader if is_true(configs[name], REMOTE_STORAGE_ENABLE)]
     answers = await asyncio.gather(
-        cluster.offsets(led, EARLIEST),
+        cluster.offsets(with_leader, EARLIEST),
         cluster.offsets(tiered, EARLIEST_LOCAL),
         cluster.offsets(tiered, LATEST_TIERED),
         cluster.offsets(tiered, LATEST, committed=True),
-        cluster.offsets(led, LATEST),
+        cluster.offsets(with_leader, LATEST),
     )
-    for key, partition in led.items():
-        start, local, highest, stable, end = (offsets.get(key) for offsets in answers)
-        if isinstance(start, int) and isinstance(end, int) and not isinstance(local, AquiferError):
+    for key, partition in with_leader.items():
+        start, local_start, highest_remote, last_stable, end = (
+            offsets.get(key) for offsets in answers
+        )
+        if (
+            isinstance(start, int)
+            and isinstance(end, int)
+            and not isinstance(local_start, AquiferError)
+        ):
             log = ReportedLog(
                 leader_epoch=partition.leader_epoch,
                 log_start_offset=start,
-                local_log_start_offset=max(start, local or 0),
-                highest_remote_offset=highest if isinstance(highest, int) else -1,
-                last_stable_offset=stable if isinstance(stable, int) else end,
+                local_log_start_offset=max(start, local_start or 0),
+                highest_remote_offset=highest_remote if isinstance(highest_remote, int) else -1,
+                last_stable_offset=last_stable if isinstance(last_stable, int) else end,
             )
             asked.offsets[key] = log, end
 
@@ -275,6 +311,10 @@ async def _ask_offsets(cluster: KafkaCluster, asked: Asked) -> None:
 async def _ask_sizes(
     cluster: KafkaCluster, topics: Sequence[TopicInfo] | None
 ) -> dict[PartitionKey, dict[int, int]]:
+    """Returns each replica's bytes on disk, by partition and broker id, for `topics` or for all.
+
+    Unavailable brokers are left out, and so are future replicas of a move between log directories.
+    """
     wanted = [
         {"topic": topic.name, "partitions": tuple(info.partition for info in topic.partitions)}
         for topic in topics or ()
@@ -298,16 +338,20 @@ async def _ask_sizes(
 
 
 async def _ask_growth(cluster: KafkaCluster, asked: Asked) -> None:
-    """Reads the first timestamp of each log without remote segments. For the others that would be a cold read."""
-    local = [
+    """Fills `asked.growth` with each log's first timestamp and size, which give its write rate.
+
+    Logs with remote segments are left out, because looking up their first timestamp would be a cold
+    read.
+    """
+    only_local = [
         key
         for key, (log, end) in asked.offsets.items()
         if log.highest_remote_offset < 0 and log.log_start_offset < end and key in asked.sizes
     ]
-    for key, found in (await cluster.listed_offsets(local, 0)).items():
-        if not isinstance(found, AquiferError) and found.timestamp_ms > 0:
+    for key, first_record in (await cluster.listed_offsets(only_local, _EPOCH_MS)).items():
+        if not isinstance(first_record, AquiferError) and first_record.timestamp_ms > 0:
             asked.growth[key] = LogGrowth(
-                since_ms=found.timestamp_ms,
-                start_offset=found.offset,
+                since_ms=first_record.timestamp_ms,
+                start_offset=first_record.offset,
                 size_bytes=max(asked.sizes[key].values()),
             )

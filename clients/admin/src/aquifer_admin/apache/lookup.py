@@ -1,4 +1,8 @@
-"""Finds a topic of Apache Kafka by name."""
+"""Finds a topic of Apache Kafka by name.
+
+A parameter `nodes` is the metadata of Aquifer's own broker nodes, which may share the services with
+Apache Kafka clusters.
+"""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -20,33 +24,36 @@ from aquifer_admin.services.metadata import Snapshot
 async def find_apache_topic(
     session: Session, nodes: Snapshot, name: str, topic_id: str | None
 ) -> tuple[ApacheTopic | None, Apache]:
-    """Returns a topic of Apache Kafka with the clusters that were read.
+    """Returns the Apache Kafka topic with a name, and the clusters that were read to find it.
 
-    The topic is None if it is on broker nodes or does not exist.
-
-    `--bootstrap` chooses among Apache Kafka clusters, and an existing topic comes before a deleted
-    one.
+    The topic is None if it is on broker nodes or does not exist. Among topics with the same name,
+    an existing one is preferred to a deleted one, and then one of the cluster at `--bootstrap`.
 
     Raises:
         InvalidRequestError: several topics have the name.
-        AquiferError: only the cluster at `--bootstrap` could have the topic, and it cannot be
-            asked.
+        AquiferError: only the cluster at `--bootstrap` could have the topic, and that cluster
+            cannot be asked or the option was not given.
     """
-    ours = next((str(topic.topic_id) for topic in nodes.topics if topic.name == name), None)
-    if ours is not None and topic_id in (None, ours):
+    id_on_nodes = next((str(topic.topic_id) for topic in nodes.topics if topic.name == name), None)
+    if id_on_nodes is not None and topic_id in (None, id_on_nodes):
         return None, Apache()
     apache = await read_apache(session, nodes, name)
-    found = [topic for topic in apache.topics if topic_id in (None, topic.topic_id)]
-    found = [topic for topic in found if not topic.is_gone] or found
-    if asked := apache.asked:
-        found = [topic for topic in found if topic.cluster_id == asked.cluster_id] or found
-    if found[1:]:
-        named = (f"{topic.topic_id} in cluster {topic.cluster_id or 'unknown'}" for topic in found)
+    candidates = [topic for topic in apache.topics if topic_id in (None, topic.topic_id)]
+    candidates = [topic for topic in candidates if not topic.is_gone] or candidates
+    if bootstrap_cluster := apache.asked:
+        candidates = [
+            topic for topic in candidates if topic.cluster_id == bootstrap_cluster.cluster_id
+        ] or candidates
+    is_ambiguous = candidates[1:]
+    if is_ambiguous:
+        named = (
+            f"{topic.topic_id} in cluster {topic.cluster_id or 'unknown'}" for topic in candidates
+        )
         raise InvalidRequestError(
             f"several topics are called {name!r}: {', '.join(named)}; choose one with --topic-id or --bootstrap"
         )
-    if found or has_broker_nodes(nodes):
-        return next(iter(found), None), apache
+    if candidates or has_broker_nodes(nodes):
+        return next(iter(candidates), None), apache
     if apache.problem:
         raise apache.problem
     if apache.asked is None and (apache.clusters or await _is_in_store(session, name)):
@@ -60,8 +67,12 @@ async def find_apache_topic(
 
 
 def unconfirmed_notices(topics: Iterable[ApacheTopic], nodes: Snapshot) -> list[str]:
-    """Returns a sentence if the metadata service may have only an outdated copy of some topics' segment metadata."""
-    # Beside broker nodes, segments without an owner may be their own rebuilt ones.
+    """Returns a notice if the metadata service's segments of some topics may be outdated.
+
+    That is so for a tiered topic that no leader reports, because Kafka may keep its segment
+    metadata itself.
+    """
+    # If there are broker nodes, a topic that no cluster has claimed may be theirs, from a rebuild.
     of_kafka = (topic for topic in topics if topic.cluster_id or not has_broker_nodes(nodes))
     if not (names := [topic.name for topic in of_kafka if topic.is_unconfirmed]):
         return []

@@ -11,7 +11,7 @@ OUR_METADATA_MANAGER: Final = "io.aquifer.kafka.GrpcRemoteLogMetadataManager"
 
 
 def is_tiering_on(configs: Mapping[str, str]) -> bool:
-    """Whether a broker runs its two managers."""
+    """Whether a broker has remote storage enabled, and so runs its RSM and RLMM."""
     return configs.get(ENABLE) == "true"
 
 
@@ -23,7 +23,8 @@ def has_other_metadata_manager(configs: Mapping[str, str]) -> bool:
 def copies_to_aquifer(configs: Mapping[str, str]) -> bool:
     """Whether a broker's new segments go to the storage service.
 
-    Kafka hides the value of `previous.copy`, so it counts if it is set.
+    They do not if `previous.copy` sends them to the previous plugin. Kafka hides that setting's
+    value, so it counts as true whenever it is set.
     """
-    has_ours = is_tiering_on(configs) and configs.get(STORAGE_MANAGER) == OUR_STORAGE_MANAGER
-    return has_ours and not any(key.endswith("aquifer.previous.copy") for key in configs)
+    uses_our_plugin = is_tiering_on(configs) and configs.get(STORAGE_MANAGER) == OUR_STORAGE_MANAGER
+    return uses_our_plugin and not any(key.endswith("aquifer.previous.copy") for key in configs)

@@ -1,4 +1,8 @@
-"""What is known of Apache Kafka's clusters, topics and logs."""
+"""What is known of Apache Kafka's clusters, topics and logs.
+
+There are two sources. Aquifer's plugin on each broker *reports* its tiered topics to the metadata
+service. The cluster at `--bootstrap` is also *asked*, through Kafka's admin API.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -19,13 +23,15 @@ from aquifer_admin.services.metadata import Snapshot
 
 @dataclass(slots=True, kw_only=True)
 class Asked:
-    """The answers of a cluster's admin API. Whatever the user may not describe, or no leader has reported, is missing.
+    """The answers of a cluster's admin API.
+
+    Whatever the login may not describe, or no leader has answered for, is missing.
 
     Attributes:
         snapshot: the live brokers, and the topics with their explicit configs.
         settings: the effective configs, by topic name.
-        offsets: the offsets of each log, with its log end offset.
-        sizes: local bytes by broker.
+        offsets: the offsets of each log and its log end offset, by topic name and partition.
+        sizes: the bytes on disk, by topic name and partition, and then by broker id.
     """
 
     cluster_id: str
@@ -43,9 +49,10 @@ class ApacheLog:
     """A partition's log.
 
     Attributes:
-        offsets: None if no leader has told them. Without `reported`, it has only the offsets that ListOffsets gives.
-        sizes: local bytes by broker.
-        reported: what the leader's plugin says.
+        offsets: None if no leader has given them. If `reported` is None, this has only the offsets
+            that ListOffsets gives.
+        sizes: the bytes on disk, by broker id.
+        reported: the leader's replica, as its plugin last reported it.
     """
 
     where: TopicIdPartition
@@ -62,13 +69,16 @@ class ApacheTopic:
     """A topic of Apache Kafka.
 
     Attributes:
-        cluster_id: empty if no cluster has claimed it.
-        info: without `settings`, its replicas are the brokers that report it, and its in-sync replicas are unknown.
+        cluster_id: empty if no cluster has claimed the topic.
+        info: the partitions and configs. If `settings` is None, the replicas are the brokers that
+            report the topic, and the in-sync replicas are unknown.
         settings: the effective configs; None unless Kafka was asked.
-        logs: by partition number.
-        is_left: its cluster no longer tiers it, and no broker is deleting its segments.
-        is_restored: it has come from the trash, and only read replicas have it.
-        why_segments_unknown: a clause, if the metadata service does not keep its segments.
+        logs: ordered by partition number.
+        is_left: its segments were left behind: its cluster has stopped tiering it, and no broker is
+            deleting them.
+        is_restored: the topic has come from the trash, and only read replicas have it.
+        why_segments_unknown: the reason as a clause, if the metadata service does not keep its
+            segments.
     """
 
     cluster_id: str
@@ -100,11 +110,12 @@ class ApacheTopic:
 
     @property
     def is_unconfirmed(self) -> bool:
-        """Whether neither Kafka nor a leader's report shows that the metadata service keeps the
-        tiered topic's segments.
+        """Whether the topic is tiered, but nothing confirms that the metadata service keeps its segments.
+
+        Either Kafka's answer about the topic or a leader's report would settle that.
         """
-        is_silent = self.settings is None and not any(log.reported for log in self.logs)
-        return self.is_tiered and is_silent and not (self.is_left or self.is_restored)
+        has_no_source = self.settings is None and not any(log.reported for log in self.logs)
+        return self.is_tiered and has_no_source and not (self.is_left or self.is_restored)
 
     @property
     def is_gone(self) -> bool:
@@ -128,10 +139,13 @@ class ApacheCluster:
     """An Apache Kafka cluster.
 
     Attributes:
-        is_asked: it is the one at `--bootstrap`. Of another, only the tiered topics are info.
-        brokers: by id. A broker is alive if Kafka says so, or else if it reports.
-        configs: those of the live brokers that Kafka was asked about. The value of an unknown key is hidden.
-        metadata_levels: the highest `metadata.version` that each of them supports.
+        is_asked: this is the cluster at `--bootstrap`. Of any other, only the tiered topics are
+            known.
+        brokers: ordered by id. A broker is alive if Kafka says so or, if Kafka was not asked, if
+            the broker reports.
+        configs: the configs of the live brokers that Kafka was asked about, by broker id. Kafka
+            hides the value of a key that it does not know.
+        metadata_levels: the highest `metadata.version` that each of those brokers supports.
     """
 
     cluster_id: str
@@ -144,7 +158,11 @@ class ApacheCluster:
 
     @property
     def brokers_on_service(self) -> set[int]:
-        """The running brokers that are known to use Aquifer's metadata manager. Settings are newer than reports."""
+        """The ids of the running brokers that are known to use Aquifer's metadata manager.
+
+        A broker's configs decide if they were read, because they are newer than its report.
+        Otherwise a recent report shows that the broker uses it.
+        """
         reporting = {broker.report.broker_id for broker in self.reports if is_reporting(broker)}
         return (reporting - self.configs.keys()) | {
             broker_id
@@ -188,7 +206,10 @@ class Apache:
 
     @property
     def unknown_notices(self) -> list[str]:
-        """A sentence about the topics whose segments the metadata service does not keep, if there are any."""
+        """A sentence about the topics whose segments the metadata service does not keep, if any.
+
+        It gives the first topic's reason and counts the other topics.
+        """
         if not (topics := [topic for topic in self.topics if topic.why_segments_unknown]):
             return []
         more = (

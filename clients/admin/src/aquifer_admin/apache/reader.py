@@ -1,4 +1,12 @@
-"""Joins the plugin's reports, Kafka's answers and the topics that have segments."""
+"""Builds a picture of the Apache Kafka clusters from three sources.
+
+- *Reports*: Aquifer's plugin on each broker reports its tiered replicas to the metadata service. A
+  broker without a recent report is *silent*.
+- *Answers* (`asked`): what the admin API of the cluster at `--bootstrap` says. They are newer than
+  the reports.
+- *Stored topics*: those of which the metadata service has remote segments, even if no cluster tiers
+  them.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -28,14 +36,15 @@ from aquifer_admin.services.metadata import Snapshot
 async def read_apache(
     session: Session, nodes: Snapshot, topic: str | None = None, *, logs: bool = True
 ) -> Apache:
-    """Reads all Apache Kafka clusters, with all topics or those with a name.
+    """Returns all Apache Kafka clusters, with all their topics or only those called `topic`.
 
-    Without `logs`, offsets and sizes are only the reported ones.
+    `nodes` is the metadata of Aquifer's broker nodes. If `logs` is false, Kafka is not asked for
+    offsets and sizes, so only the reported ones are known.
 
     Raises:
         AquiferError: the metadata service failed. A failure of Kafka is returned as `problem`.
     """
-    stored = await session.metadata.kafka_topics(topic or "")
+    stored_topics = await session.metadata.kafka_topics(topic or "")
     reports = defaultdict(list)
     for broker in await session.metadata.kafka_reports():
         reports[broker.report.cluster_id].append(broker)
@@ -46,17 +55,21 @@ async def read_apache(
         problem = error
     answers = {asked.cluster_id: asked} if asked else {}
     clusters = {
-        key: _cluster(key, reports.get(key, ()), answers.get(key), topic)
-        for key in {*reports, *answers}
+        cluster_id: _cluster(
+            cluster_id, reports.get(cluster_id, ()), answers.get(cluster_id), topic
+        )
+        for cluster_id in {*reports, *answers}
     }
     topics = (topic for cluster in clusters.values() for topic in cluster.topics)
-    tiered = {topic.topic_id for topic in topics if topic.is_tiered}
-    if rest := [topic for topic in stored if topic.topic_id not in tiered]:
-        numbers = defaultdict(list)
+    tiered_ids = {topic.topic_id for topic in topics if topic.is_tiered}
+    if only_stored := [topic for topic in stored_topics if topic.topic_id not in tiered_ids]:
+        partition_numbers = defaultdict(list)
         for where in await session.metadata.remote_partitions(topic or ""):
-            numbers[str(where.topic_id)].append(where.partition)
-        _add_stored(clusters, rest, numbers)
-    return Apache(clusters=[clusters[key] for key in sorted(clusters)], problem=problem)
+            partition_numbers[str(where.topic_id)].append(where.partition)
+        _add_stored(clusters, only_stored, partition_numbers)
+    return Apache(
+        clusters=[clusters[cluster_id] for cluster_id in sorted(clusters)], problem=problem
+    )
 
 
 async def _ask(
@@ -67,6 +80,11 @@ async def _ask(
     *,
     logs: bool,
 ) -> Asked | None:
+    """Asks the cluster at `--bootstrap` about its topics and its brokers' configs.
+
+    `reports` has the brokers' reports by cluster id. Returns None if no Kafka option was given, or
+    if the options name no Apache Kafka cluster.
+    """
     if session.options.kafka == KafkaOptions():
         return None
     # Imported on use: the Kafka clients would slow down the start of every command.
@@ -78,7 +96,7 @@ async def _ask(
         asked = await asking.ask_cluster(cluster, topic, logs=logs)
         reporting = filter(is_reporting, reports.get(asked.cluster_id, ()))
         silent = cluster.brokers.keys() - {broker.report.broker_id for broker in reporting}
-        # Brokers are compared with each other only for the whole cluster.
+        # Every broker's configs are needed only to compare brokers, which is not done for one topic.
         wanted = cluster.brokers.keys() if topic is None else silent
         for broker_id, configs in (await cluster.broker_configs(wanted)).items():
             if not isinstance(configs, AquiferError):
@@ -91,25 +109,32 @@ async def _ask(
 def _cluster(
     cluster_id: str, reports: Sequence[ReportedBroker], asked: Asked | None, name: str | None
 ) -> ApacheCluster:
+    """Merges one cluster's reports with its answers, for all topics or only those called `name`.
+
+    `asked` is None unless this is the cluster at `--bootstrap`.
+    """
     leaders = leaders_of(reports)
-    # Kafka knows better what a silent broker has.
+    # A silent broker's last report may be outdated, so it is used only if Kafka was not asked.
     trusted = [broker for broker in reports if asked is None or is_reporting(broker)]
-    held: defaultdict[str, defaultdict[int, list[Replica]]] = defaultdict(lambda: defaultdict(list))
+    reported_replicas: defaultdict[str, defaultdict[int, list[Replica]]] = defaultdict(
+        lambda: defaultdict(list)
+    )
     for replica in (replica for broker in trusted for replica in replicas_of(broker)):
         if name in (None, replica.topic.name):
-            held[replica.topic.topic_id][replica.state.partition].append(replica)
+            reported_replicas[replica.topic.topic_id][replica.state.partition].append(replica)
     described = {str(info.topic_id): info for info in asked.snapshot.topics} if asked else {}
     topics = []
-    for topic_id in held.keys() | described.keys():
+    for topic_id in reported_replicas.keys() | described.keys():
         answers = asked if topic_id in described else None
-        info = described.get(topic_id) or _reported_topic(held[topic_id], leaders)
+        info = described.get(topic_id) or _reported_topic(reported_replicas[topic_id], leaders)
         configs = answers.settings.get(info.name) if answers else None
         if configs and configs.get(REMOTE_STORAGE_ENABLE) == "true":
             # Kafka expires remote segments even if the policy is empty.
             configs = {**configs, "cleanup.policy": configs.get("cleanup.policy") or "delete"}
-        if configs is None and topic_id in held:
+        if configs is None and topic_id in reported_replicas:
+            # The plugin reports only tiered topics.
             info = replace(info, configs={**info.configs, REMOTE_STORAGE_ENABLE: "true"})
-        replicas: Mapping[int, Sequence[Replica]] = held.get(topic_id, {})
+        replicas: Mapping[int, Sequence[Replica]] = reported_replicas.get(topic_id, {})
         logs = [
             _log(info, partition, replicas.get(partition.partition, ()), leaders, answers)
             for partition in info.partitions
@@ -129,27 +154,35 @@ def _cluster(
 
 
 def _with_unknown_segments(cluster: ApacheCluster) -> Iterator[ApacheTopic]:
-    """Marks the tiered topics of an asked cluster whose segments the metadata service does not
-    keep, or keeps only for some replicas.
+    """Yields the topics of an asked cluster, with `why_segments_unknown` set where it applies.
+
+    It applies to a tiered topic whose segments the metadata service does not keep, or keeps only
+    for some replicas.
     """
-    ours = cluster.brokers_on_service
-    others = {
-        key for key, configs in cluster.configs.items() if has_other_metadata_manager(configs)
+    with_our_manager = cluster.brokers_on_service
+    with_other_manager = {
+        broker_id
+        for broker_id, configs in cluster.configs.items()
+        if has_other_metadata_manager(configs)
     }
     for topic in cluster.topics:
         reason = None
-        if others & topic.replicas or (others and not ours):
+        if with_other_manager & topic.replicas or (with_other_manager and not with_our_manager):
             reason = (
                 f"Apache Kafka keeps the segment metadata of topic {topic.name} with another "
                 "manager than Aquifer's"
             )
-        elif not (ours or cluster.reports):
+        elif not (with_our_manager or cluster.reports):
             reason = f"no broker of topic {topic.name} is known to use Aquifer's metadata manager"
         yield replace(topic, why_segments_unknown=reason) if reason and topic.is_tiered else topic
 
 
 def _brokers(reports: Sequence[ReportedBroker], asked: Asked | None) -> Iterator[BrokerInfo]:
-    # The metadata service misses a silent broker until it is forgotten.
+    """Yields a cluster's live brokers, and then those that are down.
+
+    If Kafka was asked, its list says which brokers are alive. Otherwise those that report are.
+    """
+    # A silent broker counts as down until `aquifer kafka forget` removes its report.
     down = {broker.report.broker_id for broker in missed_brokers(reports)}
     if asked is None:
         for broker in filter(is_reporting, reports):
@@ -164,12 +197,17 @@ def _brokers(reports: Sequence[ReportedBroker], asked: Asked | None) -> Iterator
 
 
 def _reported_topic(
-    held: Mapping[int, Sequence[Replica]], leaders: Mapping[tuple[str, int], Replica]
+    replicas_by_partition: Mapping[int, Sequence[Replica]],
+    leaders: Mapping[tuple[str, int], Replica],
 ) -> TopicInfo:
-    named = next(iter(held.values()))[0].topic
+    """Describes a topic from the reports of its replicas alone, which are given by partition number.
+
+    `leaders` is keyed by topic id and partition. Reports do not name the in-sync replicas.
+    """
+    topic = next(iter(replicas_by_partition.values()))[0].topic
     partitions = []
-    for number, replicas in sorted(held.items()):
-        leader = leaders.get((named.topic_id, number))
+    for number, replicas in sorted(replicas_by_partition.items()):
+        leader = leaders.get((topic.topic_id, number))
         info = PartitionInfo(
             partition=number,
             replicas=tuple(replica.broker.report.broker_id for replica in replicas),
@@ -178,8 +216,8 @@ def _reported_topic(
             leader_epoch=leader.state.led.leader_epoch if leader else 0,
         )
         partitions.append(info)
-    topic_id = KafkaUuid.parse(named.topic_id)
-    return TopicInfo(topic_id=topic_id, name=named.name, partitions=tuple(partitions))
+    topic_id = KafkaUuid.parse(topic.topic_id)
+    return TopicInfo(topic_id=topic_id, name=topic.name, partitions=tuple(partitions))
 
 
 def _log(
@@ -189,16 +227,23 @@ def _log(
     leaders: Mapping[tuple[str, int], Replica],
     asked: Asked | None,
 ) -> ApacheLog:
+    """Combines the reports of a partition's replicas with Kafka's answers, which take precedence.
+
+    `leaders` has the replicas that report themselves as leaders, by topic id and partition. Such a
+    report is ignored if it is not from `partition.leader`.
+    """
     key = topic.name, partition.partition
-    reported = leaders.get((str(topic.topic_id), partition.partition))
-    if reported and reported.broker.report.broker_id != partition.leader:
-        reported = None
+    leader_replica = leaders.get((str(topic.topic_id), partition.partition))
+    if leader_replica and leader_replica.broker.report.broker_id != partition.leader:
+        leader_replica = None
     offsets, end_offset = (
-        (reported.state.led, reported.state.log_end_offset) if reported else (None, 0)
+        (leader_replica.state.led, leader_replica.state.log_end_offset)
+        if leader_replica
+        else (None, 0)
     )
     if asked and key in asked.offsets:
-        newer, end_offset = asked.offsets[key]
-        offsets = _with_offsets(offsets, newer)
+        answered, end_offset = asked.offsets[key]
+        offsets = _with_offsets(offsets, answered)
     sizes = {log.broker.report.broker_id: log.state.disk_bytes for log in replicas}
     return ApacheLog(
         where=topic.id_of(partition.partition),
@@ -207,11 +252,12 @@ def _log(
         end_offset=end_offset,
         sizes=sizes | dict(asked.sizes.get(key, {})) if asked else sizes,
         growth=asked.growth.get(key) if asked else None,
-        reported=reported,
+        reported=leader_replica,
     )
 
 
 def _with_offsets(reported: ReportedLog | None, newer: ReportedLog) -> ReportedLog:
+    """Returns a copy of the leader's report, updated with the `newer` offsets from ListOffsets."""
     if reported is None:
         return newer
     joined = ReportedLog()
@@ -228,32 +274,51 @@ def _add_stored(
     stored: Sequence[KafkaTopic],
     numbers: Mapping[str, Sequence[int]],
 ) -> None:
-    """Adds topics that have segments, and that no cluster says it tiers."""
-    topics = {key: {own.topic_id: own for own in clusters[key].topics} for key in clusters}
+    """Adds to `clusters` the topics that have remote segments, but that no cluster says it tiers.
+
+    A topic goes to the cluster that has claimed it, or else to one that knows its id, or else to
+    the cluster with the empty id. It is marked `is_left` if its segments were evidently left
+    behind: the cluster was asked or reports, and is not deleting segments.
+
+    Args:
+        numbers: the numbers of the partitions that the metadata service knows, by topic id.
+    """
+    topics_by_cluster = {
+        cluster_id: {known.topic_id: known for known in clusters[cluster_id].topics}
+        for cluster_id in clusters
+    }
     for row in stored:
-        owner = row.cluster_id or next((key for key in topics if row.topic_id in topics[key]), "")
-        cluster = clusters.setdefault(owner, ApacheCluster(cluster_id=owner))
-        own = topics.setdefault(owner, {})
-        topic = own.get(row.topic_id) or _stored_topic(row, sorted(numbers.get(row.topic_id, ())))
+        owner_id = row.cluster_id or next(
+            (
+                cluster_id
+                for cluster_id in topics_by_cluster
+                if row.topic_id in topics_by_cluster[cluster_id]
+            ),
+            "",
+        )
+        cluster = clusters.setdefault(owner_id, ApacheCluster(cluster_id=owner_id))
+        known = topics_by_cluster.setdefault(owner_id, {})
+        topic = known.get(row.topic_id) or _stored_topic(row, sorted(numbers.get(row.topic_id, ())))
         running = [broker.report for broker in cluster.reports if is_reporting(broker)]
         is_deleting = any(report.pending_deletions for report in running)
         # Kafka has the topic but has not shown its configs, so it may well be tiered.
-        is_undescribed = row.topic_id in own and topic.settings is None
+        is_undescribed = row.topic_id in known and topic.settings is None
         is_left = (cluster.is_asked or bool(running)) and not (is_deleting or is_undescribed)
-        own[row.topic_id] = replace(topic, is_left=is_left, is_restored=row.is_restored)
-    for key, own in topics.items():
-        ordered = sorted(own.values(), key=lambda topic: (topic.name, topic.topic_id))
-        clusters[key] = replace(clusters[key], topics=ordered)
+        known[row.topic_id] = replace(topic, is_left=is_left, is_restored=row.is_restored)
+    for cluster_id, known in topics_by_cluster.items():
+        ordered = sorted(known.values(), key=lambda topic: (topic.name, topic.topic_id))
+        clusters[cluster_id] = replace(clusters[cluster_id], topics=ordered)
 
 
-def _stored_topic(stored: KafkaTopic, numbers: Sequence[int]) -> ApacheTopic:
+def _stored_topic(stored: KafkaTopic, partition_numbers: Sequence[int]) -> ApacheTopic:
+    """Describes a topic of which only remote segments are known, in the given partitions."""
     info = TopicInfo(
         topic_id=KafkaUuid.parse(stored.topic_id),
         name=stored.name,
         partitions=tuple(
-            PartitionInfo(partition=n, replicas=(), isr=(), leader=-1) for n in numbers
+            PartitionInfo(partition=n, replicas=(), isr=(), leader=-1) for n in partition_numbers
         ),
         configs={REMOTE_STORAGE_ENABLE: "true"},
     )
-    logs = [ApacheLog(where=info.id_of(number)) for number in numbers]
+    logs = [ApacheLog(where=info.id_of(number)) for number in partition_numbers]
     return ApacheTopic(cluster_id=stored.cluster_id, info=info, logs=logs)

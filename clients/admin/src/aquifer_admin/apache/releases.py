@@ -24,8 +24,11 @@ class Release:
 
 
 def release_of(reported: str, metadata_level: int | None) -> Release:
-    """Combines the version in the plugin's report, if any, with the highest `metadata.version` that
-    the broker supports.
+    """Returns the range of releases that a broker may run.
+
+    The version in the plugin's report, `reported`, is exact. If it is empty or not Apache's,
+    `metadata_level`, the highest `metadata.version` that the broker supports, gives the series
+    (major and minor version).
     """
     if match := _APACHE_VERSION.match(reported):
         version = tuple(map(int, match.groups()))

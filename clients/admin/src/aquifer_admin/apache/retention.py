@@ -10,9 +10,11 @@ from aquifer_admin.cluster.retention import Limit
 def first_kept(
     segments: Iterable[RemoteLogSegmentMetadata], limit: Limit, log_bytes: int, now_ms: int
 ) -> RemoteLogSegmentMetadata | None:
-    """Returns the segment at which retention stops, given a log's segments from its start on.
+    """Returns the oldest segment that retention keeps, or None if it deletes them all.
 
-    Kafka deletes none after it.
+    `segments` are a log's segments from its start on, and `log_bytes` is the log's size. A segment
+    is deleted if it is too old, or if the log without it still reaches the size limit. Kafka
+    deletes no segment after the first that it keeps.
     """
     for segment in segments:
         log_bytes -= segment.segment_size_bytes
@@ -22,14 +24,20 @@ def first_kept(
 
 
 def is_in_lineage(segment: RemoteLogSegmentMetadata, lineage: Mapping[int, int]) -> bool:
-    """Whether a leader with these starts of epochs has the segment's records. An empty lineage has not diverged."""
+    """Whether a leader has the segment's records, given its `lineage`: start offsets by epoch.
+
+    That is so if the leader and the segment have the same epoch at the segment's end. Every segment
+    is in an empty lineage.
+    """
     epochs = [epoch for epoch, start in lineage.items() if start <= segment.end_offset]
     return not lineage or max(epochs, default=-1) == max(segment.segment_leader_epochs)
 
 
 def counted_bytes(segments: Iterable[RemoteLogSegmentMetadata], highest_offset: int) -> int:
-    """Sums up remote segments as the plugin lets Kafka count them: without those that overlap
-    another, or uncopied local ones.
+    """Returns the total size of remote segments, as the plugin lets Kafka count it for retention.
+
+    `segments` are in offset order. One is left out if it overlaps an earlier segment, or if it ends
+    above `highest_offset`, the highest copied offset, and so overlaps uncopied local segments.
     """
     size_bytes, end_offset = 0, -1
     for segment in segments:
