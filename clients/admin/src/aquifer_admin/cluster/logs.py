@@ -21,22 +21,24 @@ async def describe_logs(
     logs_per_request: int,
     retry: bool = True,
 ) -> list[tuple[int, LogDescription]]:
-    """Sends each query to the broker whose id it is paired with, and returns the answers with the
-    broker ids.
+    """Asks brokers to describe logs, and returns each description with its broker's id.
 
-    A log is left out if its broker does not host it, is down or fails, or has no log service
-    because it runs without remote storage.
+    `queries` pairs a broker id with a log to ask that broker about. A log is left out if its broker
+    does not host it, is down or fails, or has no log service because it runs without remote
+    storage.
     """
     by_broker = defaultdict(list)
     for broker_id, query in queries:
         by_broker[broker_id].append(query)
 
     async def ask(broker: BrokerInfo) -> list[tuple[int, LogDescription]]:
-        own, logs = by_broker[broker.broker_id], []
+        broker_queries, logs = by_broker[broker.broker_id], []
         with suppress(AquiferError):
-            for start in range(0, len(own), logs_per_request):
+            for start in range(0, len(broker_queries), logs_per_request):
                 client = session.broker(broker.broker_log_address)
-                logs += await client.hosted_logs(own[start : start + logs_per_request], retry=retry)
+                logs += await client.hosted_logs(
+                    broker_queries[start : start + logs_per_request], retry=retry
+                )
         return [(broker.broker_id, log) for log in logs]
 
     reachable = (
@@ -46,7 +48,11 @@ async def describe_logs(
 
 
 async def crowded_brokers(session: Session, brokers: Iterable[BrokerInfo], topic: str) -> list[int]:
-    """Returns the brokers that say that a live topic's disk is nearly full or, without a log of it, that any is."""
+    """Returns the ids of the brokers whose disk for the live topic `topic` is nearly full.
+
+    A broker that has no log of the topic counts if any of its disks is nearly full. A broker that
+    cannot be asked does not count.
+    """
 
     async def ask(broker: BrokerInfo) -> list[int]:
         with suppress(AquiferError):
@@ -55,4 +61,4 @@ async def crowded_brokers(session: Session, brokers: Iterable[BrokerInfo], topic
         return []
 
     reachable = (broker for broker in brokers if broker.alive and broker.broker_log_address)
-    return [number for found in await in_parallel(map(ask, reachable)) for number in found]
+    return [broker_id for found in await in_parallel(map(ask, reachable)) for broker_id in found]

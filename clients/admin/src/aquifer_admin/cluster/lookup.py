@@ -1,4 +1,8 @@
-"""Looks up the broker nodes' topics and partitions by name."""
+"""Looks up the broker nodes' topics and partitions by name.
+
+Apache Kafka clusters may share the metadata service with the broker nodes, and may have topics with
+the same names. A parameter `peer` is the client of that service.
+"""
 
 import asyncio
 from collections.abc import Coroutine, Iterable
@@ -20,7 +24,8 @@ _MAX_CONCURRENT_CALLS = 16
 def has_broker_nodes(snapshot: Snapshot) -> bool:
     """Whether a broker node has ever registered.
 
-    The list of brokers is not enough, because a stateless one leaves it when it stops.
+    The list of brokers is not enough, because a stateless broker is removed from the list when it
+    stops.
     """
     return bool(snapshot.brokers or snapshot.topics or snapshot.removed_broker_epoch)
 
@@ -44,12 +49,12 @@ def is_expiration_paused(topic: TopicInfo) -> bool:
 async def find_topic(
     peer: Metadata, name: str, topic_id: str | None = None, *, snapshot: Snapshot | None = None
 ) -> TopicInfo:
-    """Finds a topic of the broker nodes.
+    """Returns the broker nodes' topic with a name. `topic_id` is needed if the name is ambiguous.
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic.
-        InvalidRequestError: only Apache Kafka has the name; or `topic_id` is not its id, or is
-            missing although another cluster uses the name too.
+        InvalidRequestError: only Apache Kafka has a topic with the name; or `topic_id` is not the
+            topic's id; or `topic_id` is None although another cluster uses the name too.
     """
     snapshot = snapshot or await peer.snapshot()
     if all(topic.name != name for topic in snapshot.topics) and await _reported_ids(peer, name):
@@ -73,9 +78,9 @@ async def find_topic(
 
 
 def hidden_topic(snapshot: Snapshot, name: str, topic_id: str | None) -> TopicInfo | None:
-    """Returns the hidden topic with a name and an id.
+    """Returns the topic in the trash that has both this name and this id, if there is one.
 
-    Commands reach one only by its id, because the name may be taken.
+    Commands need the id of such a topic, because another topic may have taken its name.
     """
     named = (topic for topic in snapshot.hidden_topics if topic.name == name)
     return next((topic for topic in named if str(topic.topic_id) == topic_id), None)
@@ -87,7 +92,10 @@ def reached_by_id(snapshot: Snapshot) -> set[str]:
 
 
 async def _other_ids(peer: Metadata, topic: TopicInfo) -> set[str]:
-    """Returns the ids that other clusters have for a topic's name."""
+    """Returns the ids of other clusters' topics that have the same name as `topic`.
+
+    Such a topic is known from its remote segments, or from a report of Apache Kafka.
+    """
     remote = await peer.remote_partitions(topic.name)
     others = {str(where.topic_id) for where, has_segments in remote.items() if has_segments}
     if others := others - {str(topic.topic_id)}:
@@ -98,6 +106,7 @@ async def _other_ids(peer: Metadata, topic: TopicInfo) -> set[str]:
 
 
 async def _reported_ids(peer: Metadata, name: str) -> set[str]:
+    """Returns the ids of the topics called `name` that brokers of Apache Kafka report."""
     topics = (topic for broker in await peer.kafka_reports() for topic in broker.report.topics)
     return {topic.topic_id for topic in topics if topic.name == name}
 
@@ -108,7 +117,10 @@ async def serves_only_apache_kafka(peer: Metadata) -> bool:
 
 
 async def require_unambiguous(peer: Metadata, name: str, topic_id: str | None) -> None:
-    """Check a name like `find_topic`, but leave a missing topic for the service to report."""
+    """Raises the `InvalidRequestError` of `find_topic` if a name is ambiguous or Apache Kafka's.
+
+    A missing topic is no error here; the service that gets the request reports that.
+    """
     with suppress(RemoteResourceNotFoundError):
         await find_topic(peer, name, topic_id)
 
@@ -131,7 +143,7 @@ def topic_in(snapshot: Snapshot, name: str) -> TopicInfo:
 
 
 def hosted_topics(snapshot: Snapshot) -> dict[str, TopicInfo]:
-    """Returns the topics that brokers host, by name. That of a hidden one has `IN_TRASH` and its id added."""
+    """Returns the live and the hidden topics by name. A hidden topic's key is `NAME@trash:ID`."""
     hidden = {f"{topic.name}{IN_TRASH}{topic.topic_id}": topic for topic in snapshot.hidden_topics}
     return {topic.name: topic for topic in snapshot.topics} | hidden
 

@@ -1,4 +1,8 @@
-"""Queries the managers for partition state."""
+"""Queries the managers for the tiering state of partitions.
+
+Several managers may know a partition: that of its leader, and those of its followers or former
+leaders. The answer with the highest leader epoch counts, and among those the leader's.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -40,13 +44,21 @@ class ManagedPartition(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """The managers' partitions. `total` also counts those that have no row."""
+    """The managers' partitions. `total` also counts those that a brief listing gives no row for."""
 
     rows: list[ManagedPartition]
     total: int
 
 
 class _Listed(NamedTuple):
+    """One manager's entry for a partition.
+
+    Attributes:
+        key: the topic id and partition number.
+        rank: the leader epoch, and whether the manager manages the leader. The highest rank wins.
+        row: None if a brief listing only names the partition as up to date.
+    """
+
     key: tuple[str, int]
     rank: tuple[int, bool]
     row: ManagedPartition | None
@@ -55,7 +67,10 @@ class _Listed(NamedTuple):
 async def read_partitions(
     session: Session, topic: str, managers: Sequence[Manager] | None = None
 ) -> list[ManagedPartition]:
-    """Reads the state of each partition once, from all managers or from some."""
+    """Returns one state for each partition of `topic`, or of all topics if `topic` is empty.
+
+    Asks the given `managers`, or by default all.
+    """
     peers = session.managers if managers is None else managers
     return (await _read_all(peers, topic, brief=False)).rows
 
@@ -68,19 +83,23 @@ async def read_briefly(session: Session) -> Listing:
     return await _read_all(session.managers, "", brief=True)
 
 
-async def _read_all(peers: Sequence[Manager], topic: str, *, brief: bool) -> Listing:
+async def _read_all(managers: Sequence[Manager], topic: str, *, brief: bool) -> Listing:
+    """Lists partitions on several managers, and keeps the highest-ranked entry for each partition."""
     # A partition that moved may still be listed by its old manager; the leader's manager takes
     # precedence.
     best: dict[tuple[str, int], _Listed] = {}
-    for listing in await in_parallel(_read_one(peer, topic, brief=brief) for peer in peers):
-        for claim in listing:
-            if claim.rank > best.setdefault(claim.key, claim).rank:
-                best[claim.key] = claim
-    rows = (claim.row for claim in best.values() if claim.row)
+    for listing in await in_parallel(
+        _read_one(manager, topic, brief=brief) for manager in managers
+    ):
+        for entry in listing:
+            if entry.rank > best.setdefault(entry.key, entry).rank:
+                best[entry.key] = entry
+    rows = (entry.row for entry in best.values() if entry.row)
     return Listing(sorted(rows, key=lambda row: row.name), len(best))
 
 
 async def _read_one(peer: Manager, topic: str, *, brief: bool) -> list[_Listed]:
+    """Lists one manager's partitions. With `brief`, an up-to-date partition's entry has no state."""
     found = list[_Listed]()
     async with peer.list_partitions.open(topic=topic, brief=brief) as pages:
         async for page in pages:

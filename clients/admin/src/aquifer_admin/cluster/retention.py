@@ -48,7 +48,11 @@ class Limit:
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """A topic's effective settings. `values` has the parsed configs that differ from the built-in defaults."""
+    """A topic's effective settings, and the retention that follows from them.
+
+    `values` has the parsed configs that differ from the built-in defaults. Indexing gives any topic
+    config, with its default if it is not in `values`.
+    """
 
     values: Mapping[str, Any]
 
@@ -62,9 +66,10 @@ class Retention:
 
     @property
     def can_be_tiered(self) -> bool:
-        """Whether tiering is possible.
+        """Whether the topic can be tiered.
 
-        It is not for a compacted topic that is not coordinated, nor for the metadata topic.
+        A compacted topic cannot unless it is coordinated. Neither can the remote log metadata
+        topic, which is the one that has `STATE_CONFIG`.
         """
         is_coordinated = self[DISKLESS_MODE] == "coordinator"
         return (is_coordinated or not self.is_compacted) and STATE_CONFIG not in self.values
@@ -76,7 +81,11 @@ class Retention:
 
     @property
     def total(self) -> Limit:
-        """The limit at which records are deleted for good."""
+        """The limit at which records are deleted for good.
+
+        For a topic whose segments are copied, `remote.log.retention.*` overrides `retention.*` if
+        it is set and not 0.
+        """
         if "delete" not in self["cleanup.policy"]:
             return Limit()
         age_ms, size_bytes = self["retention.ms"], self["retention.bytes"]
@@ -106,10 +115,16 @@ class Retention:
         return Retention({**self.values, **changes})
 
     def changes_to_tier(self) -> dict[str, Any]:
-        """The configs that tier the topic so that it frees disks. A local retention that does so is kept."""
+        """Returns the config changes with which tiering would free the topic's disks.
+
+        They turn copying on, and limit `segment.ms` to an hour. They also set a local retention of
+        an hour, unless the topic has a local retention below its total, or keeps records for an
+        hour or less.
+        """
         changes: dict[str, Any] = {REMOTE_STORAGE_ENABLE: True, _COPY_DISABLE: False}
         for key in ("retention.ms", "retention.bytes"):
-            # Accepted on a classic topic, but refused on a tiered one.
+            # A local retention above the total is accepted on a classic topic, but refused on a
+            # tiered one.
             if self._local(key) > _bound(self[key]):
                 changes[f"local.{key}"] = _SAME_AS_TOTAL
         tiered = self.changed(changes)
@@ -120,8 +135,9 @@ class Retention:
         return {key: value for key, value in changes.items() if value != self[key]}
 
     def advice(self, topic: str, *, is_apache_kafka: bool = False) -> str | None:
-        """Returns a line on how to free the topic's disks, or on why tiering cannot; None if
-        tiering frees them already.
+        """Returns a line that says how to free the topic's disks, or why tiering cannot free them.
+
+        Returns None if records already leave the disks before they are deleted for good.
         """
         if not self.keeps_all_on_disk:
             return None
@@ -143,6 +159,7 @@ class Retention:
         return f"{fact}. To free them, run `aquifer topics alter {shell_arguments(topic, options=options)}`."
 
     def _local(self, key: str) -> float:
+        """Returns the local limit for `retention.ms` or `retention.bytes`; infinite if unlimited."""
         value = self[f"local.{key}"]
         return _bound(self[key] if value == _SAME_AS_TOTAL else value)
 
@@ -154,7 +171,7 @@ def kafka_configs_command(topic: str, changes: Mapping[str, object]) -> str:
 
 
 def retention_of(configs: Mapping[str, str], defaults: Mapping[str, Any]) -> Retention:
-    """Combines a topic's explicit configs with the answer of `read_topic_defaults`."""
+    """Returns a topic's effective settings, from its explicit configs and the parsed `defaults`."""
     return Retention({**defaults, **_parsed(configs)})
 
 
@@ -166,10 +183,13 @@ async def read_topic_defaults(metadata: Metadata, snapshot: Snapshot) -> dict[st
 async def read_default_properties(
     metadata: Metadata, snapshot: Snapshot
 ) -> dict[str, tuple[str, str | None]]:
-    """Returns one broker's valid properties, each with its value and scope.
+    """Returns the broker properties that give topics their defaults, as (value, scope) by name.
 
-    The scope of a dynamic config is the broker's id, or empty for all brokers. That of a property
-    in the broker's file is None.
+    They are those of one broker, a live one if possible. Its dynamic configs override the
+    cluster-wide ones, which override its file. Invalid values are left out.
+
+    The scope is the broker's id for its own dynamic config, empty for a cluster-wide one, and None
+    for a property in its file.
     """
     properties: dict[str, tuple[str, str | None]] = {}
     scopes = [""]
@@ -193,12 +213,16 @@ async def read_default_properties(
 def parsed_defaults(
     properties: Mapping[str, tuple[str, str | None]], agreed: Iterable[ClusterDefault] = ()
 ) -> dict[str, Any]:
-    """Parses the answer of `read_default_properties` into topic configs. The cluster's agreed defaults come first."""
+    """Returns the defaults of topic configs, given broker properties as (value, scope) by name.
+
+    The defaults that the cluster has `agreed` on override those of the properties.
+    """
     stated = parse_topic_defaults({name: text for name, (text, _) in properties.items()})
     return stated | _parsed({default.key: default.value for default in agreed if default.value})
 
 
 def _parsed(configs: Mapping[str, str]) -> dict[str, Any]:
+    """Parses topic configs. An unknown key keeps its text, and an invalid value is left out."""
     values = {}
     for key, text in configs.items():
         # Another release may have stored a value that this one refuses.
@@ -208,6 +232,7 @@ def _parsed(configs: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _bound(value: int) -> float:
+    """Converts a retention config to a limit. A negative value means unlimited."""
     return math.inf if value < 0 else value
 
 

@@ -22,10 +22,14 @@ async def locate_partitions(
     *,
     also: Sequence[TopicIdPartition] = (),
 ) -> list[TopicIdPartition]:
-    """Finds the matching partitions of every topic with a name. An argument that is None matches everything.
+    """Returns the partitions, in any cluster, that match a topic name, a number and a topic id.
+
+    An argument that is None matches everything. The partitions come from the broker nodes' topics,
+    from remote segment metadata and from Apache Kafka's reports. If none of these has the name, the
+    store is searched.
 
     Args:
-        also: partitions that the metadata service may not know.
+        also: further candidates, which the metadata service may not know.
 
     Raises:
         RemoteResourceNotFoundError: a topic was named, and nothing matches.
@@ -41,6 +45,7 @@ async def locate_partitions(
     ]
     found = [where for where in found if name in (None, where.topic)]
     if name is not None and not found:
+        # If the store lacks the name too, `topic_in` raises the error for an unknown topic.
         found = await _stored_partitions(session, name) or partitions_of(topic_in(snapshot, name))
     ids = sorted({str(where.topic_id) for where in found})
     if topic_id is not None and topic_id not in ids:
@@ -64,9 +69,12 @@ async def locate_partitions(
 
 
 async def stored_segments_of(session: Session, name: str) -> list[RemoteLogSegmentMetadata]:
-    """Lists the manifests' segments of every topic with a name, by topic id, partition and offset."""
+    """Returns the segments that the store has of every topic called `name`, from their manifests.
+
+    They are sorted by topic id, partition and offset.
+    """
     stored = [segment async for segment in session.storage.stored_segments(f"{name}-", _LISTING_S)]
-    found = [own.metadata for own in stored if own.metadata.topic_id_partition.topic == name]
+    found = [entry.metadata for entry in stored if entry.metadata.topic_id_partition.topic == name]
 
     def position(segment: RemoteLogSegmentMetadata) -> tuple[str, int, int]:
         where = segment.topic_id_partition
@@ -76,6 +84,7 @@ async def stored_segments_of(session: Session, name: str) -> list[RemoteLogSegme
 
 
 async def _stored_partitions(session: Session, name: str) -> list[TopicIdPartition]:
+    """Returns the partition of each stored segment of a topic that the metadata does not know."""
     try:
         stored = await stored_segments_of(session, name)
     except AquiferError as error:

@@ -50,14 +50,18 @@ _MISSING_LOG = (
 async def list_brokers(session: Session) -> Report:
     """List the brokers by rack, with their replicas, leaders, coordinated partitions and bytes."""
     clusters = await read_clusters(session)
-    rows, parts = list[Document](), []
+    rows, tables = list[Document](), []
     for view in clusters.views:
         kafka_id = view.kafka_cluster_id
-        own = [asdict(load) | kafka_fields(kafka_id) for load in await view.broker_loads()]
+        cluster_rows = [asdict(load) | kafka_fields(kafka_id) for load in await view.broker_loads()]
         title = "Brokers" if kafka_id is None else f"Brokers of Apache Kafka cluster {kafka_id}"
-        parts += [table(title, _BROKER if kafka_id is None else _OF_KAFKA, own)] if own else []
-        rows += own
-    body = stacked(*parts or ["Brokers: none"])
+        tables += (
+            [table(title, _BROKER if kafka_id is None else _OF_KAFKA, cluster_rows)]
+            if cluster_rows
+            else []
+        )
+        rows += cluster_rows
+    body = stacked(*tables or ["Brokers: none"])
     return with_notices(Report(document={"brokers": rows}, body=body), clusters.notices)
 
 
@@ -83,16 +87,16 @@ async def drain(
     if cancel and throttle:
         raise typer.BadParameter("--cancel takes no --throttle")
     if cancel:
-        cancelled, kept = await keep_brokers(session, broker_ids, apply=apply)
+        cancelled, kept_broker_ids = await keep_brokers(session, broker_ids, apply=apply)
         note = (
             "Broker {} takes new replicas again. `aquifer rebalance` gives it its share."
             if apply
             else "With --apply, broker {} takes new replicas again."
         )
-        return cancellation_report(cancelled, *map(note.format, kept))
+        return cancellation_report(cancelled, *map(note.format, kept_broker_ids))
     watcher = None if no_wait else progress_of_moves
-    found = await drain_brokers(session, broker_ids, throttle, watcher, apply=apply)
-    return moves_report(found.proposal, found.outcome, *_next_steps(found.brokers))
+    drained = await drain_brokers(session, broker_ids, throttle, watcher, apply=apply)
+    return moves_report(drained.proposal, drained.outcome, *_next_steps(drained.brokers))
 
 
 @command(
@@ -131,8 +135,8 @@ async def accept_loss(
 
     Shows the records that are lost; --apply lets the partitions go on without them.
     """
-    found = await find_missing_logs(session, broker_ids, topics or ())
-    logs = await give_up_logs(session, found) if apply else found
+    missing = await find_missing_logs(session, broker_ids, topics or ())
+    logs = await give_up_logs(session, missing) if apply else missing
     document = {"applied": apply, "logs": list(map(asdict, logs))}
     if not logs:
         return Report(document=document, body=stacked("No partition waits for a missing log."))
@@ -154,6 +158,7 @@ async def accept_loss(
 
 
 def _lost_offsets(log: MissingLog) -> str:
+    """Describes the offsets that are lost if a missing log is given up, for the table."""
     known = range(log.kept_end_offset, log.known_end_offset)
     text = f"{offsets_text(known)}, and any later" if known else f"any from {known.start}"
     if log.may_be_on:
@@ -162,6 +167,7 @@ def _lost_offsets(log: MissingLog) -> str:
 
 
 def _next_steps(brokers: Sequence[BrokerLoad]) -> Iterator[str]:
+    """Yields sentences that tell the operator what remains to retire each drained broker."""
     for broker in brokers:
         name, removal = f"Broker {broker.broker_id}", f"`aquifer brokers remove {broker.broker_id}`"
         if broker.stateless:

@@ -87,31 +87,41 @@ async def consume(
     settings = ClientSettings.read(bootstrap, command_config, kafka_property)
     printer = RecordPrinter(layout)
     async with connect(session, settings) as cluster:
-        found = await cluster.topic(topic)
-        owner = None if group is None else await idle_group(cluster, group)
-        if owner:
+        described_topic = await cluster.topic(topic)
+        consumer_group = None if group is None else await idle_group(cluster, group)
+        if consumer_group:
             start = Start(
-                resumed={n: at for (name, n), at in owner.offsets.items() if name == topic},
-                group_id=owner.group_id,
+                resumed={
+                    partition_number: committed_offset
+                    for (name, partition_number), committed_offset in consumer_group.offsets.items()
+                    if name == topic
+                },
+                group_id=consumer_group.group_id,
             )
         ranges = await find_ranges(
-            cluster, found, partition, start, committed=not uncommitted, notify=print_error
+            cluster,
+            described_topic,
+            partition,
+            start,
+            committed=not uncommitted,
+            notify=print_error,
         )
         reader = Reader(
             cluster,
             settings.tuning,
-            topic=found,
+            topic=described_topic,
             ranges=ranges,
             committed=not uncommitted,
             follow=follow,
             all_partitions=not partition,
             notify=print_error,
         )
-        # Like `head`, a reader may have seen enough.
+        # The program that reads the output, such as `head`, may close the pipe early.
         with suppress(BrokenPipeError):
             async with reader:
-                commits = Commits(cluster, owner, topic)
-                # A group that cannot commit fails before anything is printed.
+                commits = Commits(cluster, consumer_group, topic)
+                # Committing the start offsets makes a group that cannot commit fail before
+                # anything is printed.
                 await commits.note({number: offsets.start for number, offsets in ranges.items()})
                 await commits.commit()
                 total = None if follow else sum(map(len, ranges.values()))
@@ -123,36 +133,40 @@ async def consume(
 async def _copy(
     reader: Reader, printer: RecordPrinter, commits: Commits, count: int | None, total: int | None
 ) -> None:
-    """Prints and commits records. The progress bar counts records, of which `total`, the number of
-    offsets, is an upper bound.
+    """Prints records until the reader is done or `count` are printed, and commits their offsets.
+
+    An offset is committed only after the program at the other end of a pipe has read its record. If
+    the output is a file, a progress bar counts the records. `total`, the number of offsets to read,
+    is an upper bound for that count.
     """
     with progress_by_count() as progress:
         if not printer.is_file:
             progress.stop()
         expected = min((limit for limit in (count, total) if limit is not None), default=None)
         bar = progress.add_task("consuming", total=expected)
-        printed: dict[int, int] = {}
+        printed_positions: dict[int, int] = {}
         try:
             while not reader.is_done and count != 0:
                 batch = await reader.read(count)
                 await printer.write(batch.records)
-                printed = batch.positions
+                printed_positions = batch.positions
                 if commits.has_group:
                     await printer.until_read()
-                await commits.note(printed)
+                await commits.note(printed_positions)
                 progress.advance(bar, len(batch.records))
                 count = None if count is None else count - len(batch.records)
         except BaseException as error:
             # After a closed pipe, it is unknown how much of the output was read.
             if not isinstance(error, BrokenPipeError):
                 with suppress(AquiferError):
-                    await commits.note(printed if printer.is_read else {})
+                    await commits.note(printed_positions if printer.is_read else {})
                     await commits.commit()
             raise
         await commits.commit()
 
 
 def _start(offset: str | None) -> Start:
+    """Parses `--offset`: a number, `earliest` (the default) or `latest`, or a synonym of those."""
     if offset is None or offset.lower() in ("earliest", "beginning", "start"):
         return Start()
     if offset.lower() in ("latest", "end"):

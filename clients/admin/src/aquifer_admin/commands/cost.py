@@ -1,4 +1,8 @@
-"""`aquifer cost`: what each topic costs a month, and what it would cost as another kind."""
+"""`aquifer cost`: what each topic costs a month, and what it would cost as another kind.
+
+A topic's *extents* are its measured sizes. Its *estimate* has a *bill* for its current kind, and
+one for each alternative kind that it could have.
+"""
 
 import math
 from collections.abc import Sequence
@@ -133,6 +137,7 @@ async def cost(
         return Report(document=asdict(prices), body=Text(prices.as_toml()))
     extents = await read_extents(session, ask_storage=True)
     for name in sorted(set(topics or ()) - {topic.name for topic in extents.topics}):
+        # This raises the usual error for an unknown topic.
         topic_in(extents.clusters.nodes.snapshot, name)
     assumptions = Assumptions(consumers=consumers, zones=zones, brokers=brokers)
     costs = estimate_costs(extents, prices, assumptions, only=topics or None)
@@ -157,6 +162,7 @@ async def cost(
 
 
 def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> RenderableType:
+    """Renders the tables of measurements and estimates, followed by the notices and the advice."""
     if not costs.topics:
         return stacked("Topics: none")
     measured = [
@@ -165,9 +171,9 @@ def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> Rende
     ]
     tables = [table("Measured: stored now", _MEASURED, measured)]
     if pending := [
-        found._asdict() | {"topic": _name(topic)}
+        backlog._asdict() | {"topic": _name(topic)}
         for topic in costs.topics
-        if (found := topic.extents.pending) and any(found)
+        if (backlog := topic.extents.pending) and any(backlog)
     ]:
         tables.append(table("Measured: awaiting merging and compaction", _PENDING, pending))
     texts = [*costs.notices, *costs.omissions]
@@ -183,17 +189,30 @@ def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> Rende
 
 
 def _advice(costs: Costs) -> list[str]:
-    """Advises on the most expensive topics that pay for both disks and bucket, or would be cheaper tiered."""
+    """Returns advice on freeing disks, for the few most expensive topics that it applies to.
+
+    It applies to a tiered topic that pays for both disks and bucket, and to a topic that would be
+    cheaper tiered. `costs.topics` has the most expensive topic first.
+    """
     texts = []
     for costed in costs.topics:
-        topic, priced = costed.extents, costed.estimate
-        saves = priced and priced.tiered and priced.tiered.total_cost < priced.current.total_cost
-        if saves or topic.kind is Kind.TIERED:
+        topic, estimate = costed.extents, costed.estimate
+        is_cheaper_tiered = (
+            estimate
+            and estimate.tiered
+            and estimate.tiered.total_cost < estimate.current.total_cost
+        )
+        if is_cheaper_tiered or topic.kind is Kind.TIERED:
             texts.append(topic.advice)
     return list(filter(None, texts))[:_MAX_ADVISED]
 
 
 def _document(priced: TopicCost) -> Document:
+    """Returns a topic's entry in the JSON output.
+
+    `kind` keeps the names of the kinds that earlier releases printed; `topic_kind` has the
+    documented ones.
+    """
     topic = priced.extents
     return {
         "topic": topic.name,
@@ -255,11 +274,12 @@ def _name(priced: TopicCost) -> str:
 
 
 def _row(name: str, estimate: Estimate) -> Document:
-    found = _estimated(estimate)
+    """Flattens an estimate into a table row: the current bill, and each alternative's total cost."""
+    estimated = _estimated(estimate)
     return {
-        **found,
-        **found["current"],
-        **{key: found[key] and found[key]["total_cost"] for key in _ALTERNATIVES},
+        **estimated,
+        **estimated["current"],
+        **{key: estimated[key] and estimated[key]["total_cost"] for key in _ALTERNATIVES},
         "topic": name,
         "retention": estimate.retention.text if estimate.retention else "compacted",
         "local_retention": estimate.local_retention and estimate.local_retention.text,
@@ -267,7 +287,7 @@ def _row(name: str, estimate: Estimate) -> Document:
 
 
 def _total(rows: Sequence[Document], costs: Costs) -> Document:
-    """Sums the rows. For a kind that a topic cannot have, its current cost counts."""
+    """Returns the row of totals. A topic that cannot have a kind adds its current cost to that column."""
     name = "(all)" if len(rows) == len(costs.topics) else f"({len(rows)} of {len(costs.topics)})"
     return {"topic": name, "diskless": costs.all_diskless_cost} | {
         key: sum(row["total_cost"] if row[key] is None else row[key] for row in rows)

@@ -100,7 +100,9 @@ async def list_groups(
         for group in groups
         if topic is None or lags[group.group_id]
     ]
-    errors = _messages([*failures, *(lag.error for own in lags.values() for lag in own)])
+    errors = _messages(
+        [*failures, *(lag.error for group_lags in lags.values() for lag in group_lags)]
+    )
     return _report({"groups": rows}, table("Groups", _GROUP, rows), errors)
 
 
@@ -110,11 +112,13 @@ async def describe_group(session: Session, group_id: GroupArgument) -> Report:
     async with connect(session, admin_settings(session)) as cluster:
         group = whole(await read_groups(cluster, [group_id]))[group_id]
         lags = (await measure_lag(cluster, [group]))[group_id]
-    holders: dict[PartitionKey, list[Member]] = {}
+    members_by_partition: dict[PartitionKey, list[Member]] = {}
     for member in group.members or ():
         for key in member.partitions:
-            holders.setdefault(key, []).append(member)
-    rows = [_partition(lag, holders.get((lag.topic, lag.partition), [])) for lag in lags]
+            members_by_partition.setdefault(key, []).append(member)
+    rows = [
+        _partition(lag, members_by_partition.get((lag.topic, lag.partition), [])) for lag in lags
+    ]
     members = [_member(member) for member in group.members or ()]
     summary = _summary(group, lags)
     parts = [table("Group", _GROUP, [summary]), table("Partitions", _LAG, rows)]
@@ -205,13 +209,16 @@ async def copy_group(
 ) -> Report:
     """Copy a stopped group's offsets from a read replica to its source. Nothing changes without --apply."""
     at_most_one({"--apply": write, "--dry-run": dry_run})
-    here, given = admin_settings(session), session.options.kafka
-    there = (
+    replica_settings, given = admin_settings(session), session.options.kafka
+    source_settings = (
         ClientSettings.read(to, to_command_config, None)
         if to_command_config
         else ClientSettings.read(to, given.command_config, given.properties)
     )
-    async with connect(session, here) as replica, connect(session, there) as source:
+    async with (
+        connect(session, replica_settings) as replica,
+        connect(session, source_settings) as source,
+    ):
         plan = await plan_copy(replica, source, group_id, topics=topic, rewind=rewind)
         if write:
             await plan.apply(source)
@@ -224,6 +231,7 @@ async def copy_group(
 
 
 def _reset_report(group: Group, plan: Sequence[resets.Reset], *, written: bool) -> Report:
+    """Reports a group's new offsets. `written` is false for a dry run."""
     rows: list[Document] = [asdict(reset) for reset in plan]
     title = "Reset" if written else "Dry run; nothing changes without --apply"
     parts = [table(title, _RESET, rows)]
@@ -253,6 +261,7 @@ def _summary(group: Group, lags: Sequence[PartitionLag]) -> Document:
 
 
 def _partition(lag: PartitionLag, holders: Sequence[Member]) -> Document:
+    """Returns the row of one of a group's partitions. `holders` are the members assigned to it."""
     return {
         "topic": lag.topic,
         "partition": lag.partition,
@@ -277,10 +286,12 @@ def _member(member: Member) -> Document:
 
 
 def _messages(errors: Iterable[AquiferError | None]) -> list[str]:
+    """Returns the distinct messages of the errors, in order."""
     return list(dict.fromkeys(error.message for error in errors if error))
 
 
 def _report(document: Document, body: RenderableType, errors: list[str]) -> Report:
+    """Builds a report that exits with 1 if there are errors. Only its JSON lists all of many errors."""
     shown = errors[:_ERRORS_SHOWN]
     if more := len(errors) - len(shown):
         shown.append(f"{more:,} more errors; --json has all")

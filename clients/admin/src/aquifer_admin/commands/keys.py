@@ -40,12 +40,13 @@ async def usage(
     A key is also needed while it is active on any storage replica, or protects a link's login.
     """
     with stages() as progress:
-        found = await read_key_usage(session, progress)
-    rows = list(map(asdict, found.references))
-    needed = None if key is None else found.needs(key)
+        key_usage = await read_key_usage(session, progress)
+    rows = list(map(asdict, key_usage.references))
+    needed = None if key is None else key_usage.needs(key)
     if key is not None and needed is False:
+        # A misspelled id must not be reported as a key that nothing needs.
         await require_known_key(session, key)
-    verdict = f"Active: {', '.join(found.active) or 'none'}."
+    verdict = f"Active: {', '.join(key_usage.active) or 'none'}."
     if key is not None:
         verdict += {
             True: f" Key {key!r} is still needed.",
@@ -53,11 +54,11 @@ async def usage(
             False: f" Nothing needs key {key!r}.",
         }[needed]
     report = Report(
-        document={"key_id": key, "needed": needed, "active": found.active, "usage": rows},
+        document={"key_id": key, "needed": needed, "active": key_usage.active, "usage": rows},
         body=stacked(table("Key usage", _USAGE, rows), verdict),
-        exit_code=int(bool(needed or found.unexamined)),
+        exit_code=int(bool(needed or key_usage.unexamined)),
     )
-    return with_notices(report, found.unexamined)
+    return with_notices(report, key_usage.unexamined)
 
 
 @command(app, "rewrap")
@@ -69,31 +70,31 @@ async def rewrap(
     including segments in the trash or unknown to metadata.
     """
     with stages() as progress:
-        outcomes, files, mirrored = await rewrap_key(session, key, progress)
-    trashed = await rewrap_trash(session, key)
-    report = rewrapped_report(outcomes)
-    logins, notices = await read_link_keys(session)
+        outcomes, wal_file_count, mirror_object_count = await rewrap_key(session, key, progress)
+    trashed_count = await rewrap_trash(session, key)
+    segments_report = rewrapped_report(outcomes)
+    key_by_link, notices = await read_link_keys(session)
     notices += (
         (
             f"The login of link {name} still needs the key; run `aquifer link alter "
             f"{shell_arguments(name, options='--command-config FILE')}`."
         )
-        for name, key_id in logins.items()
+        for name, key_id in key_by_link.items()
         if key_id == key
     )
-    whole = Report(
+    combined = Report(
         document={
-            **report.document,
-            "wal_files_rewrapped": files,
-            "mirror_objects_rewrapped": mirrored,
-            "trashed_segments_rewrapped": trashed,
+            **segments_report.document,
+            "wal_files_rewrapped": wal_file_count,
+            "mirror_objects_rewrapped": mirror_object_count,
+            "trashed_segments_rewrapped": trashed_count,
         },
         body=stacked(
-            report.body,
-            f"WAL files rewrapped: {files}",
-            f"Objects of the journal's mirror rewrapped: {mirrored}",
-            f"Segments in the trash rewrapped: {trashed}",
+            segments_report.body,
+            f"WAL files rewrapped: {wal_file_count}",
+            f"Objects of the journal's mirror rewrapped: {mirror_object_count}",
+            f"Segments in the trash rewrapped: {trashed_count}",
         ),
-        exit_code=report.exit_code,
+        exit_code=segments_report.exit_code,
     )
-    return with_notices(whole, notices)
+    return with_notices(combined, notices)

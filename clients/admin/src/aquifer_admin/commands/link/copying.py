@@ -1,4 +1,8 @@
-"""`aquifer link create`, `alter` and `status`."""
+"""`aquifer link create`, `alter` and `status`.
+
+A link copies another cluster's topics. A copy is *withheld* from clients if the source protects the
+topic with ACLs and brokers here have no authorizer.
+"""
 
 from collections.abc import Sequence
 from dataclasses import asdict, replace
@@ -115,12 +119,12 @@ async def create(
     options = LinkOptions(
         source,
         command_config,
-        _either(topics),
-        _either(exclude),
-        _either(groups),
+        _any_pattern(topics),
+        _any_pattern(exclude),
+        _any_pattern(groups),
         rate,
         delay_ms,
-        _kinds(skip),
+        _skipped_kinds(skip),
         shared_access,
     )
     await create_link(session, name, options)
@@ -130,8 +134,10 @@ async def create(
         if found.HasField("report")
         else ["No manager has reported on the link yet. If that lasts, see `aquifer status`."]
     )
-    # The copying works, and can go on while the brokers get an authorizer.
-    withheld = withheld_of(await session.metadata.snapshot(), (one.name for one in found.topics))
+    # A withheld topic is only a notice: copying can go on while the brokers get an authorizer.
+    withheld = withheld_of(
+        await session.metadata.snapshot(), (topic.name for topic in found.topics)
+    )
     notices += (f"The link was created, but {finding.text}." for finding in withheld)
     return with_notices(_report([link_status(found)]), notices)
 
@@ -155,18 +161,18 @@ async def alter(
     options = LinkOptions(
         source,
         command_config,
-        _either(topics),
-        _either(exclude),
-        _either(groups),
+        _any_pattern(topics),
+        _any_pattern(exclude),
+        _any_pattern(groups),
         rate,
         delay_ms,
-        _kinds(skip),
+        _skipped_kinds(skip),
         shared_access,
     )
     if all(value is None for value in options):
         raise typer.BadParameter("give an option to change, such as --rate")
     await alter_link(session, name, options)
-    # The findings are still those of the old definition.
+    # The findings and the checklist are left out, because they still refer to the old definition.
     return _report(
         [replace(link_status(await read_link(session.metadata, name)), findings=(), checklist=None)]
     )
@@ -192,15 +198,18 @@ async def status(
     return _report([with_withheld(link, snapshot) for link in links])
 
 
-def _either(patterns: Sequence[str] | None) -> str | None:
+def _any_pattern(patterns: Sequence[str] | None) -> str | None:
+    """Joins regular expressions into one that matches any of them; None if there are none."""
     return "|".join(patterns) if patterns else None
 
 
-def _kinds(given: Sequence[str] | None) -> list[str] | None:
+def _skipped_kinds(given: Sequence[str] | None) -> list[str] | None:
+    """Parses `--skip`. Returns None if it was not given, and an empty list for `none`."""
     return [kind for kind in shared.words(given) if kind != "none"] if given else None
 
 
 def _report(links: Sequence[LinkStatus]) -> Report:
+    """Shows each link's topics, scope, checklist and findings. Exits with 1 if a finding is an error."""
     parts: list[RenderableType] = []
     for link in links:
         parts.append(shared.topics_table(link))
