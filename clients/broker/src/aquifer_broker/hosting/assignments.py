@@ -21,7 +21,11 @@ class Assignments:
         self._view = view
 
     def current(self, partition: TopicIdPartition, presence: Presence) -> PartitionInfo | None:
-        """Returns a partition's state, or None if its topic is gone or has another presence."""
+        """Returns a partition's current state, or None if its topic is gone.
+
+        `presence` says whether the caller expects the topic to be live or hidden in the trash. The
+        result is also None if the topic is not as expected.
+        """
         topic = self._view.hosted_topic(partition.topic_id)
         if topic is None or presence_of(topic) is not presence:
             return None
@@ -41,14 +45,17 @@ class Assignments:
     def may_act(self, info: PartitionInfo) -> bool:
         """Whether this process may take the role that a partition's state gives to this broker.
 
-        Until the view has this process's registration, the roles are those of the previous process,
-        whose log may be lost.
+        Until the view has this process's registration, the roles are those of the broker's previous
+        process, whose log may be lost. The exception is a partition's only replica, if the view has
+        no registration of this broker at all.
         """
         if self._view.is_replaced:
             return False
         is_registered = self._view.broker_epoch >= 0
-        is_first = len(info.replicas) == 1 and self.node_id not in self._view.brokers
-        return self.node_id in info.replicas and (is_registered or is_first)
+        is_first_process_of_only_replica = (
+            len(info.replicas) == 1 and self.node_id not in self._view.brokers
+        )
+        return self.node_id in info.replicas and (is_registered or is_first_process_of_only_replica)
 
     def is_recovering(self, info: PartitionInfo) -> bool:
         """Whether this process is a partition's leader, and must report its log before it leads."""

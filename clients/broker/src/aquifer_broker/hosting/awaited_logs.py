@@ -22,15 +22,18 @@ class AwaitedLog:
 
 
 class AwaitedLogs:
-    """Logs held offline, and whether remote storage has been queried for each."""
+    """The *awaited* logs, which stay offline because remote storage may have records that they lost.
+
+    The class also tracks whether remote storage has been queried for each log yet.
+    """
 
     def __init__(self, backlog: Backlog, log_manager: LogManager) -> None:
         self._backlog = backlog
         self._log_manager = log_manager
         self._logs: dict[TopicIdPartition, AwaitedLog] = {}
-        self._unasked: set[TopicIdPartition] = set()
+        self._not_queried: set[TopicIdPartition] = set()
         self._listeners: list[Callable[[], None]] = []
-        self._moved = asyncio.Event()
+        self._query_done = asyncio.Event()
 
     def __contains__(self, topic_id_partition: TopicIdPartition) -> bool:
         return topic_id_partition in self._logs
@@ -40,18 +43,21 @@ class AwaitedLogs:
         return tuple(self._logs.values())
 
     def on_added(self, listener: Callable[[], None]) -> None:
-        """Calls the listener when a log is held back, or its leader epoch changed; it must not block."""
+        """Calls the listener when a log becomes awaited, or an awaited log's leader epoch changes.
+
+        The listener must not block.
+        """
         self._listeners.append(listener)
 
     def add(self, awaited: AwaitedLog) -> None:
-        """Holds a log back. Idempotent."""
-        tip = awaited.topic_id_partition
-        before = self._logs.get(tip)
-        if awaited == before:
+        """Holds a log offline, or updates its entry, and calls the `on_added` listeners. Idempotent."""
+        partition = awaited.topic_id_partition
+        previous = self._logs.get(partition)
+        if awaited == previous:
             return
-        self._logs[tip] = awaited
-        if before is None:
-            self._unasked.add(tip)
+        self._logs[partition] = awaited
+        if previous is None:
+            self._not_queried.add(partition)
         for listener in self._listeners:
             listener()
 
@@ -61,10 +67,12 @@ class AwaitedLogs:
         self.asked(topic_id_partition)
 
     async def confirm(self, awaited: AwaitedLog) -> None:
-        """Lets a log take its role, now that it has all that remote storage has. Idempotent.
+        """Ends the wait of a log that has every record that remote storage has. Idempotent.
+
+        The log's topic is queued for the reconciler, which then lets the replica lead or follow.
 
         Raises:
-            LogStorageError: Its log dir failed.
+            LogStorageError: The log's log dir failed.
         """
         await awaited.log.confirm_records()
         if awaited.is_leader:
@@ -85,14 +93,17 @@ class AwaitedLogs:
 
     def asked(self, topic_id_partition: TopicIdPartition) -> None:
         """Records that remote storage was queried for a log, successfully or not. Idempotent."""
-        self._unasked.discard(topic_id_partition)
-        self._moved.set()
+        self._not_queried.discard(topic_id_partition)
+        self._query_done.set()
 
     async def wait_asked(self) -> bool:
-        """Waits until remote storage has been queried for every log; False if there was nothing to wait for."""
+        """Waits until remote storage has been queried for every awaited log.
+
+        Returns whether the call had to wait.
+        """
         waited = False
-        while self._unasked:
+        while self._not_queried:
             waited = True
-            self._moved.clear()
-            await self._moved.wait()
+            self._query_done.clear()
+            await self._query_done.wait()
         return waited

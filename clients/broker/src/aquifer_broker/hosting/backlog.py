@@ -12,7 +12,10 @@ from aquifer_broker.log.presence import Presence
 
 
 class TopicKey(NamedTuple):
-    """A topic with the presence for which it is due. A topic that has the other one is skipped."""
+    """A topic id with the presence (live, or hidden in the trash) that the topic had when queued.
+
+    The reconciler skips the entry if the topic's presence has changed since.
+    """
 
     presence: Presence
     topic_id: KafkaUuid
@@ -71,9 +74,10 @@ class Backlog:
         return [topic for topic in self._due if topic.presence.has_clients]
 
     def take(self, *, urgent_first: bool) -> DuePartitions:
-        """Removes and returns what is due. With `urgent_first`, urgent topics are taken alone.
+        """Removes and returns the due partitions.
 
-        A topic that changes while the caller applies it thus becomes due again.
+        With `urgent_first`, only the `urgent_topics` are taken, unless there are none. Because they
+        are removed at once, a topic that changes while the caller applies it becomes due again.
         """
         topics = (urgent_first and self.urgent_topics()) or list(self._due)
         return {topic: self._due.pop(topic) for topic in topics}

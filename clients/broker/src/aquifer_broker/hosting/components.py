@@ -38,11 +38,15 @@ class Hosting:
         max_lag_s: float = 30.0,
         is_withdrawing: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Follows `view` from now on. `PartitionContext` describes the last three arguments.
+        """Builds the parts, which follow the changes of `view` from this call on.
 
         Args:
             defaults: The broker's defaults of the topic configs.
-            remote_storage: Whether logs that may have lost records are compared with remote storage.
+            remote_storage: Whether logs that may have lost records are compared with remote
+                storage.
+            submit_isr: Sends an ISR change, and later calls back with a definite result.
+            max_lag_s: `replica.lag.time.max.ms`, in seconds.
+            is_withdrawing: Returns whether this broker may be handing its partitions to others.
         """
         self._view = view
         assignments, backlog = Assignments(node_id, view), Backlog()

@@ -12,12 +12,13 @@ from aquifer_broker.log.tail.log import Tail
 
 
 class CoordinatedPartition(Partition):
-    """A partition whose log is a tail: the latest committed batches, in memory.
+    """A partition whose log is a *tail*: the latest committed batches, in memory.
 
-    The home leads, which means that it tiers and serves share groups.
+    Any broker with a tail serves consumers, in the role READER. The partition's home takes the role
+    LEADER, which means that it also tiers the partition and serves share groups.
 
     Attributes:
-        is_ready: The tail has reached the journal's end once.
+        is_ready: Whether the tail has reached the journal's end at least once.
         joined_epoch: The leader epoch that the journal has recorded and the tail has reached.
     """
 
@@ -30,7 +31,11 @@ class CoordinatedPartition(Partition):
         self.joined_epoch = -1
 
     def start(self, *, may_lead: bool) -> None:
-        """Takes the role that is due. The home leads once the journal has its epoch, which later batches then carry."""
+        """Becomes the LEADER, a READER or INACTIVE, as the partition's state requires.
+
+        The home leads only once the journal has recorded its leader epoch, so that later batches
+        carry that epoch.
+        """
         if may_lead and self.is_assigned_leader and self.joined_epoch == self.leader_epoch:
             if not self.is_leader:
                 self.log.begin_epoch(self.leader_epoch)
@@ -43,7 +48,11 @@ class CoordinatedPartition(Partition):
         self._become(Role.INACTIVE)
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """A reader does not know where epochs without records begin, so it reports its log end for them."""
+        """Returns the epoch and end offset with which to answer OffsetForLeaderEpoch.
+
+        A READER does not know where epochs without records begin, so it reports its log end for an
+        epoch after the latest one in its log.
+        """
         if self.role is Role.READER and 0 <= epoch <= self.leader_epoch:
             latest = self.log.latest_epoch
             if latest is None or latest < epoch:
@@ -53,32 +62,41 @@ class CoordinatedPartition(Partition):
     def select_read_replica(
         self, consumer: RackConsumer, offset: int, *, has_epoch: bool
     ) -> int | ErrorCode | None:
-        """The home chooses the broker that serves the partition in the consumer's rack.
+        """Chooses, on the home, the broker that serves the partition in the consumer's rack.
 
-        A low replication factor can keep that broker out of Metadata. librdkafka goes there anyway;
-        Java's consumer comes back, and is served here.
+        With a low replication factor, Metadata may not list that broker as a replica. librdkafka
+        goes there anyway. Java's consumer comes back, and is then served here.
+
+        Args:
+            has_epoch: Whether the consumer's fetch names a leader epoch.
+
+        Returns:
+            The broker's id, None to serve the consumer here, or an error code that makes the
+                consumer refresh its metadata.
         """
         if consumer.is_like_kafkajs and not has_epoch:
-            return None  # It would wait five minutes for a read replica that has left the cluster.
+            # KafkaJS would wait five minutes for a preferred replica that has left the cluster.
+            return None
         # A consumer that is out of range elsewhere returns here, and must be told so.
         if not self.is_assigned_leader or consumer.has_zone or offset > self.log.log_end_offset:
             return None
         topic = self.topic_id_partition.topic
-        chosen = zone_broker(topic, self.info, consumer.tail_brokers)
-        if chosen == self.info.leader:
+        rack_broker = zone_broker(topic, self.info, consumer.tail_brokers)
+        if rack_broker == self.info.leader:
             return None
-        is_listed = chosen in consumer.shown_replicas(topic, self.info)
+        is_listed = rack_broker in consumer.shown_replicas(topic, self.info)
         if not is_listed and consumer.has_declined(self.topic_id_partition):
             self.crossed_zones_s = time.monotonic()
             return None
         if not has_epoch:
-            # One that returns may not know the broker yet, and only an error makes it refresh its metadata.
+            # A consumer that comes back may not know `rack_broker` yet, and only an error makes it
+            # refresh its metadata. The toggle alternates between a redirect and that error.
             consumer.client.redirected ^= {self.topic_id_partition}
             if self.topic_id_partition not in consumer.client.redirected:
                 return ErrorCode.not_leader_or_follower
         if not is_listed:
             consumer.note_referral(self.topic_id_partition)
-        return chosen
+        return rack_broker
 
     def _adopt(self, info: PartitionInfo) -> None:
         before, self.info = self.info, info

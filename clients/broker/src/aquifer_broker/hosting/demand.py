@@ -1,4 +1,7 @@
-"""Opens tails for the requests that need them, and waits until those tails are current."""
+"""Opens tails for the requests that need them, and waits until those tails are current.
+
+A *tail* is the in-memory log of a partition that has no replicas on disk.
+"""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 
@@ -54,7 +57,17 @@ class Demand:
         self._catch_up_linked = catch_up
 
     async def catch_up(self, topics: Iterable[tuple[str, Iterable[int]]]) -> set[tuple[str, int]]:
-        """Implements `HostedPartitions.catch_up`."""
+        """Waits until the tails of the partitions have all that was acknowledged before the call.
+
+        A coordinated partition without a tail is demanded, so that it gets one. Unknown partitions
+        and topics with replicas on disk are skipped.
+
+        Args:
+            topics: Pairs of a topic name and partition numbers.
+
+        Returns:
+            The topic name and number of each partition whose tail did not catch up.
+        """
         if self._catch_up_followed is None:
             return set()
         followed: set[TopicIdPartition] = set()
@@ -63,10 +76,10 @@ class Demand:
             topic = self._view.topic(name)
             if topic is None or kind_of(topic.configs).is_replicated:
                 continue
-            named = [topic.id_of(number) for number in set(numbers) if topic.partition(number)]
-            (linked if is_being_copied(topic.configs) else followed).update(named)
+            partitions = [topic.id_of(number) for number in set(numbers) if topic.partition(number)]
+            (linked if is_being_copied(topic.configs) else followed).update(partitions)
             if is_coordinated(topic.configs):
-                for partition in named:
+                for partition in partitions:
                     self._keep_or_open(partition)
         behind = list(await self._catch_up_followed(followed)) if followed else []
         if linked:
@@ -74,6 +87,7 @@ class Demand:
         return {(partition.topic, partition.partition) for partition in behind}
 
     def _keep_or_open(self, partition: TopicIdPartition) -> None:
+        """Marks a partition's tail as in use, or has the reconciler open one if there is none."""
         if (hosted := self._hosted(partition.topic, partition.partition)) is not None:
             hosted.was_read = True
         elif partition not in self._demanded:

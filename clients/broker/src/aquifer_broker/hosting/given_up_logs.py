@@ -11,12 +11,13 @@ from aquifer_broker.log.presence import DELETED, Presence
 
 
 class GivenUpLogs:
-    """The way back for the log of a hidden topic that the trash has *given up*, as on a full disk.
+    """Decides when a log that the broker's trash has *given up* may begin again, empty.
 
-    The log manager refuses to open such a log, because the cluster would take an empty one for the
-    log that had records. The log may begin again only once the cluster no longer counts on it: the
-    replica has moved away, or is offline. An offline replica of a topic that is still hidden also
-    waits until its disk has room.
+    The trash gives up the log of a hidden topic, for example on a full disk. The log manager then
+    refuses to open the log, because the cluster would mistake an empty log for the one that had
+    records. The log may begin again only once the cluster no longer counts on it: the replica has
+    moved away, or is offline. An offline replica of a topic that is still hidden also waits until
+    its disk has room.
     """
 
     def __init__(
@@ -31,9 +32,10 @@ class GivenUpLogs:
     def accept_loss(
         self, partition: TopicIdPartition, info: PartitionInfo, presence: Presence
     ) -> bool:
-        """Ends the refusal of a log whose replica has moved away, or is offline in a live topic.
+        """Lets a given-up log be opened again if its replica has moved away or is needed again.
 
-        Returns whether there was a refusal to end.
+        An offline replica is needed again once its topic is no longer hidden. Returns True only if
+        the log manager had been refusing the log and this call ended that.
         """
         has_moved = self._node_id not in info.replicas
         is_needed_again = self._node_id in info.offline_replicas and presence.has_clients
@@ -48,13 +50,17 @@ class GivenUpLogs:
             LogStorageError: The log could not be opened.
         """
         is_offline = self._node_id in info.offline_replicas
-        # Without a leader there is nothing to copy, and an election or a move may wait for the log.
+        # The new log will be a copy of the leader's. Without a leader there is nothing to copy,
+        # and an election or a move may be waiting for the log.
         is_copy = info.leader != NO_LEADER
         if is_offline and self._logs.may_begin_again(partition, is_copy=is_copy):
             await self._logs.begin_again(partition, config)
 
     def _stop(self, partition: TopicIdPartition) -> None:
-        """Is called when a log is given up, and again whenever its disk's room for it changes."""
+        """Stops hosting a given-up log, and queues it for the reconciler if it may begin again.
+
+        This is called when the log is given up, and again whenever its disk's room for it changes.
+        """
         if self._partitions.close(partition):
             self._partitions.notify_stopped(partition)
         if self._logs.may_begin_again(partition, is_copy=False):

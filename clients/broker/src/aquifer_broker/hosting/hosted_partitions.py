@@ -86,7 +86,7 @@ class HostedPartitions:
         return self._hosted.get((topic, partition))
 
     def in_slot(self, partition: TopicIdPartition, presence: Presence) -> Partition | None:
-        """As `get`, in the slot that the partition's topic has with this presence."""
+        """Returns the partition under its topic's name or id, as `presence` selects, or None."""
         return self._hosted.get(_key_of(partition, presence))
 
     def find(self, topic_id_partition: TopicIdPartition) -> Partition | None:
@@ -107,7 +107,7 @@ class HostedPartitions:
     def leader_by_id(
         self, topic_id: KafkaUuid, partition: int, expected_epoch: int = -1
     ) -> Replica | ErrorCode:
-        """As `leader`, by topic id."""
+        """Returns the replica if this broker leads it in the expected epoch, where -1 means any."""
         topic = self._view.topic_by_id(topic_id)
         if topic is None:
             return ErrorCode.unknown_topic_id
@@ -116,14 +116,14 @@ class HostedPartitions:
     def hosted_leader(
         self, topic_id: KafkaUuid, partition: int, expected_epoch: int = -1
     ) -> Replica | ErrorCode:
-        """As `leader_by_id`, but a hidden partition will do as well."""
+        """Returns the replica that this broker leads, as `leader_by_id` does, even if it is hidden."""
         hosted = self._hosted.get((topic_id, partition))
         if isinstance(hosted, Replica) and hosted.is_leader:
             return _in_epoch(hosted, expected_epoch)
         return self.leader_by_id(topic_id, partition, expected_epoch)
 
     def leader_or_home(self, topic_id: KafkaUuid, partition: int) -> Partition | ErrorCode:
-        """As `leader_by_id`, but the home of a coordinated partition will do as well."""
+        """Returns the partition if this broker is its leader or, for a coordinated one, its home."""
         topic = self._view.topic_by_id(topic_id)
         hosted = topic and self._hosted.get((topic.name, partition))
         return hosted if hosted and hosted.is_leader else self.leader_by_id(topic_id, partition)
@@ -131,7 +131,10 @@ class HostedPartitions:
     def serving(
         self, topic: str, partition: int, expected_epoch: int = -1
     ) -> Partition | ErrorCode:
-        """As `leader`, but any active tail will do as well."""
+        """Returns the partition if this broker leads it or serves its consumers from a tail.
+
+        The partition is marked as read. An `expected_epoch` of -1 matches any leader epoch.
+        """
         hosted = self._hosted.get((topic, partition))
         if hosted is None or not (hosted.is_leader or hosted.role is Role.READER):
             return self._why_not(topic, partition)
@@ -141,21 +144,23 @@ class HostedPartitions:
     def readable(
         self, topic: str, partition: int, expected_epoch: int = -1
     ) -> Partition | ErrorCode:
-        """As `serving`, but an in-sync follower will do as well (KIP-392)."""
+        """Returns the partition if this broker is `serving` it or is an in-sync follower (KIP-392)."""
         hosted = self._hosted.get((topic, partition))
         if hosted is not None and hosted.is_in_sync_follower:
             return _in_epoch(hosted, expected_epoch)
         return self.serving(topic, partition, expected_epoch)
 
     def _why_not(self, topic: str, partition: int) -> ErrorCode:
-        known = self._view.topic(topic)
-        if known is None or (info := known.partition(partition)) is None:
+        """Returns the error code for a request for a partition that this broker does not serve."""
+        topic_info = self._view.topic(topic)
+        if topic_info is None or (info := topic_info.partition(partition)) is None:
             return ErrorCode.unknown_topic_or_partition
-        directory = info.directories.get(self._assignments.node_id)
-        is_replicated = kind_of(known.configs).is_replicated
-        if is_replicated and self._logs.lacks(known.id_of(partition), directory):
+        recorded_log_dir = info.directories.get(self._assignments.node_id)
+        is_replicated = kind_of(topic_info.configs).is_replicated
+        if is_replicated and self._logs.lacks(topic_info.id_of(partition), recorded_log_dir):
             return ErrorCode.kafka_storage_error
         try:
+            # The result is not needed. The lookup raises if the log is offline.
             self._logs.get(topic, partition)
         except LogStorageError:
             return ErrorCode.kafka_storage_error
@@ -164,18 +169,21 @@ class HostedPartitions:
     # Waiting until the lookups are current.
 
     async def catch_up(self, topics: Iterable[tuple[str, Iterable[int]]]) -> set[tuple[str, int]]:
-        """Gives partitions a tail with all that was acknowledged before the call, unless they have replicas.
+        """Waits until the partitions have tails with all that was acknowledged before the call.
+
+        A *tail* is an in-memory log, and is opened if necessary. Topics with replicas on disk are
+        skipped.
 
         Returns:
-            The partitions for which that failed.
+            The topic name and number of each partition whose tail did not catch up.
         """
         return await self.demand.catch_up(topics)
 
     async def wait_settled(self, timeout_s: float) -> bool:
         """Waits until this broker hosts what it can of the current view. Returns False on timeout.
 
-        By then the view is applied, remote storage has been asked about each awaited log, and each
-        recovering leader whose log has been checked leads.
+        The wait ends once the reconciler has applied the view, remote storage has been queried for
+        each awaited log, and each recovering leader whose log has been checked has begun to lead.
         """
         try:
             async with asyncio.timeout(timeout_s):
@@ -190,6 +198,7 @@ class HostedPartitions:
         return True
 
     def _has_unreported_recovery(self) -> bool:
+        """Whether a recovering leader here has checked its log, but the view still shows a recovery."""
         return any(
             self._assignments.is_recovering(replica.info)
             and replica.log.checked_epoch == replica.leader_epoch
@@ -212,7 +221,10 @@ class HostedPartitions:
     # Changes, which only this package makes.
 
     def add[P: Partition](self, hosted: P) -> P:
-        """Registers a partition and returns it. The caller tells the listeners once it has its role."""
+        """Registers a partition and returns it.
+
+        The caller calls `notify_hosted` once the partition has its role.
+        """
         presence = hosted.log.config.presence
         key = _key_of(hosted.topic_id_partition, presence)
         self._hosted[key] = hosted
@@ -246,7 +258,11 @@ class HostedPartitions:
             listener.on_stopped(partition, is_deleted)
 
     def notify_role_changed(self, hosted: Partition) -> None:
-        """Implements `PartitionContext.on_role_changed`."""
+        """Handles a change of a partition's role or leader epoch, and calls the role listeners.
+
+        The reconciler will not skip the partition next time. A partition that leads or follows is
+        no longer awaited.
+        """
         self._backlog.forget_applied(hosted.topic_id_partition)
         if hosted.role in (Role.LEADER, Role.FOLLOWER):
             self.awaited.discard(hosted.topic_id_partition)
@@ -265,6 +281,7 @@ def _key_of(partition: TopicIdPartition, presence: Presence) -> _Key:
 
 
 def _in_epoch[P: Partition](hosted: P, expected_epoch: int) -> P | ErrorCode:
+    """Returns `hosted` if its leader epoch is as expected (-1 means any), or else the error code."""
     if expected_epoch in (-1, hosted.leader_epoch):
         return hosted
     if expected_epoch < hosted.leader_epoch:

@@ -7,22 +7,28 @@ from aquifer_broker.hosting.partition import LogKind, Role
 
 
 class LinkedPartition(CoordinatedPartition):
-    """Serves the copied segments.
+    """Serves the segments that a link has copied from the source cluster.
 
-    Its leader epoch is above those of its batches and its lineage, which are the source's.
+    The partition's leader epoch is above the epochs in its batches and its lineage, which come from
+    the source.
     """
 
     kind = LogKind.LINKED
     writes_batches = False
 
     def start(self, *, may_lead: bool) -> None:
-        """Takes the role that is due. The home leads so that its manager merges, compacts and deletes the segments."""
+        """Becomes the LEADER on the home and a READER elsewhere, once the tail is ready.
+
+        The home leads so that its manager merges, compacts and deletes the segments.
+        """
         leads = may_lead and self.is_assigned_leader
         self._become(Role.INACTIVE if not self.is_ready else Role.LEADER if leads else Role.READER)
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """The last copied epoch and the later ones have no end yet, so a consumer that is ahead of
-        the copy keeps its position.
+        """Returns the epoch and end offset with which to answer OffsetForLeaderEpoch.
+
+        The last copied epoch and all later ones have no end yet and get `LONG_MAX`, so a consumer
+        that is ahead of the copied records keeps its position.
         """
         latest = self.log.latest_epoch
         if (

@@ -26,20 +26,23 @@ class LogFate(Enum):
 def fate_of_log(
     *, held: LogKind | None, required: LogKind, is_assigned: bool, is_demanded: bool
 ) -> LogFate:
-    """Decides the fate of a log. The arguments must be of the current cluster view.
+    """Decides whether a log is kept, replaced or deleted.
 
-    Only a replica has a log on disk, and it loses that log in two cases. If the partition is no
-    longer assigned here, other replicas have its records. If the topic requires another kind of
-    log, its conversion has ended, so all records of the log are tiered. Every other kind of log is
-    a tail, whose records are all in the bucket.
+    The arguments must come from the current cluster view.
+
+    Deleting a log loses no records. Only a replica has a log on disk, and that log is deleted in
+    two cases. If the partition is no longer assigned here, other replicas have its records. If the
+    topic requires another kind of log, its conversion has ended, so all records of the log are
+    tiered. Every other kind of log is a *tail* in memory, whose records are all in the bucket.
 
     Args:
-        held: The kind of the log that is hosted or awaited here, if there is one.
+        held: The kind of the log that this broker has open, if there is one.
         required: The kind of log that the topic's configs require.
         is_assigned: This broker is among the partition's replicas.
         is_demanded: A request waits for a tail of the partition on this broker.
     """
-    # A tail stays wherever the partition's home moves, until its follower finds it idle.
+    # A tail stays even if the partition's home moves away. The component that fills the tail
+    # discards it once it is idle.
     has_readers = required is not LogKind.REPLICA and (is_demanded or held is required)
     if not (is_assigned or has_readers):
         return LogFate.DELETE

@@ -77,19 +77,18 @@ class PartitionContext:
 
 
 class Partition(ABC):
-    """A log with this broker's role: a `Replica`, a `CoordinatedPartition` or a
-    `ReadOnlyPartition`.
+    """A log with this broker's role: a `Replica`, `CoordinatedPartition` or `ReadOnlyPartition`.
 
-    It outlives leader epochs, so a caller that awaits must compare `leader_epoch` afterwards. It
-    has no sockets, files, tasks or timers: events come in through its methods and go out through
-    the context.
+    The object outlives leader epochs, so a caller that awaits must compare `leader_epoch`
+    afterwards. It has no sockets, files, tasks or timers: events come in through its methods and go
+    out through the context.
 
     Attributes:
-        was_read: A consumer has asked for it since this was last cleared.
-        writes_batches: New batches carry `leader_epoch`. False in a read replica, and for a linked
-            topic.
-        crossed_zones_s: The monotonic time at which it last served a consumer that would not go to
-            the broker in its rack.
+        was_read: Whether a consumer has asked for the partition since this flag was last cleared.
+        writes_batches: Whether new batches carry `leader_epoch`. False in a read replica, and for a
+            linked topic.
+        crossed_zones_s: The monotonic time at which the partition last served a consumer that would
+            not go to the broker in the consumer's rack.
     """
 
     kind: ClassVar[LogKind]
@@ -150,8 +149,9 @@ class Partition(ABC):
         return self._waiters
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Calls back when offsets, role, ISR, `low_watermark` or `is_epoch_established` may have
-        changed; returns the undo.
+        """Calls back when the offsets, role or ISR may have changed. Returns a function to unsubscribe.
+
+        A change of a replica's `low_watermark` or `is_epoch_established` counts too.
         """
         return self._waiters.subscribe(callback)
 
@@ -160,7 +160,10 @@ class Partition(ABC):
         await self._waiters.wait_until(condition)
 
     def update(self, info: PartitionInfo) -> None:
-        """Applies a state from the metadata watch, unless an ISR result has already brought a newer one."""
+        """Applies a state from the metadata watch, unless the partition has a newer one already.
+
+        The response to an ISR change can bring a state before the watch does.
+        """
         # The watch itself goes backwards only when the database was restored or rebuilt.
         was_reset = version_of(info) < version_of(self._last_watched)
         self._last_watched = info
@@ -170,12 +173,13 @@ class Partition(ABC):
             self._adopt(info)
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """As `Log.end_offset_for_epoch`."""
+        """Returns the epoch and end offset for OffsetForLeaderEpoch, or (-1, -1) if unknown."""
         return self.log.end_offset_for_epoch(epoch)
 
     def divergence(self, fetch_offset: int, last_fetched_epoch: int) -> tuple[int, int] | None:
-        """The last common epoch and its end offset if the fetcher's log has diverged (KIP-595);
-        (-1, -1) for an unknown epoch.
+        """Returns the last common epoch and its end offset if the fetcher's log has diverged.
+
+        Returns None if the log has not diverged, and (-1, -1) for an unknown epoch (KIP-595).
         """
         if last_fetched_epoch < 0:
             return None
@@ -187,9 +191,10 @@ class Partition(ABC):
     def select_read_replica(
         self, consumer: RackConsumer, offset: int, *, has_epoch: bool
     ) -> int | ErrorCode | None:
-        """The broker that should serve a consumer (KIP-392), or an error that sends it to Metadata first.
+        """Returns the id of the broker that should serve a consumer (KIP-392), or None for this one.
 
-        Returns None to serve it here. `has_epoch` says whether its request names a leader epoch.
+        An error code instead makes the consumer refresh its metadata first. `has_epoch` says
+        whether the consumer's request names a leader epoch.
         """
         return None
 
@@ -207,7 +212,7 @@ class Partition(ABC):
 
     @abstractmethod
     def _adopt(self, info: PartitionInfo) -> None:
-        """Takes a new state, and stops if that ends the role."""
+        """Replaces `info` with a new state, and gives up the role if the new state ends it."""
 
 
 def version_of(info: PartitionInfo) -> tuple[int, int]:

@@ -11,17 +11,19 @@ from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 
 
 class ReadOnlyPartition(CoordinatedPartition):
-    """Serves the source's tiered records.
+    """Serves the tiered records of the *source*, the cluster that a read replica reads.
 
-    Its leader epoch is the read replica's own, while its batches and its lineage have the source's.
+    The partition's leader epoch is the read replica's own, while its batches and its lineage have
+    the source's epochs.
 
     Attributes:
-        source: What is known of the source's log. The partition serves only while that is known.
-        epoch_floor: It serves only in this leader epoch or a later one. Clients ignore a leader
-            whose epoch is below one of a batch, and check their position for truncation only when
-            the epoch rises.
-        checked_epoch: The source's newest epoch, against which the floor makes clients check their
-            position; None at first.
+        source: What is known of the source's log. The partition serves only while the source can
+            describe that log.
+        epoch_floor: The lowest leader epoch in which the partition may serve. Clients ignore a
+            leader whose epoch is below that of a batch, and check their position for truncation
+            only when the leader epoch rises.
+        checked_epoch: The source's newest epoch at the last `follow`, or None before the first.
+            `epoch_floor` makes clients check their position against it.
     """
 
     kind = LogKind.READ_ONLY
@@ -36,21 +38,30 @@ class ReadOnlyPartition(CoordinatedPartition):
         self.checked_epoch: int | None = None
 
     def follow(self, tiered: SourceRange, end: TieredEnd) -> None:
-        """Takes the source's range and the state at its end, and stops if that needs a higher leader epoch."""
+        """Updates the log to the source's tiered range and to the state at the end of that range.
+
+        Clients must check their positions for truncation if the source has a new epoch, or if its
+        lineage differs from the one served so far. `epoch_floor` then rises above the current
+        leader epoch. The partition stops serving whenever its leader epoch is below `epoch_floor`.
+        """
         log = self.log
         self.source.follow(tiered, end.lineage)
-        newest = self.source.newest_epoch
-        must_check = self.checked_epoch not in (None, newest)
-        if end.lineage and (served := log.leader_epochs.entries):
-            first = max(tiered.start_offset, log.log_start_offset, end.lineage[0].start_offset)
-            last = log.log_end_offset - 1
-            must_check |= first_difference(served, end.lineage, first, last) is not None
-        self.checked_epoch = newest
+        newest_epoch = self.source.newest_epoch
+        clients_must_check = self.checked_epoch not in (None, newest_epoch)
+        if end.lineage and (served_lineage := log.leader_epochs.entries):
+            first_offset = max(
+                tiered.start_offset, log.log_start_offset, end.lineage[0].start_offset
+            )
+            last_offset = log.log_end_offset - 1
+            clients_must_check |= (
+                first_difference(served_lineage, end.lineage, first_offset, last_offset) is not None
+            )
+        self.checked_epoch = newest_epoch
         self.epoch_floor = max(
             self.epoch_floor,
-            newest,
+            newest_epoch,
             tiered.leader_epoch,
-            self.leader_epoch + 1 if must_check else 0,
+            self.leader_epoch + 1 if clients_must_check else 0,
         )
         if self.leader_epoch < self.epoch_floor:
             self.stop()

@@ -43,18 +43,21 @@ _CONCURRENT_LOGS: Final = 16
 class Reconciler:
     """Keeps the hosted partitions in line with a `ClusterView`.
 
-    A change of the view takes effect in two steps. At once, the open partitions change their roles
-    and the changed ones become due in the `Backlog`, so that a former leader never waits for a disk
-    before it stops. Then `loop` *applies* each due partition: it asks `fate_of_log` whether the log
-    stays, and has the `Host` of the required kind open it. A conversion or a promotion is thus the
-    deletion of one kind of log and the opening of another.
+    A change of the view takes effect in two steps. First, without I/O, the open partitions change
+    their roles, so that a former leader never waits for a disk before it stops. The changed
+    partitions become *due*, which means that they are queued in the `Backlog`. Then `loop`
+    *applies* each due partition: it asks `fate_of_log` whether the log stays, and has the `Host` of
+    the required kind open it. A conversion or a promotion is thus the deletion of one kind of log
+    and the opening of another.
 
-    A topic that is deleted, hidden or restored *vacates* its slot. Its logs go to the broker's trash
-    before any partition is applied, because another topic may need their directories. Hidden topics
-    are applied after the others, for which clients may be waiting.
+    A topic's *presence* says whether it is live or hidden in the trash. A topic is hosted in a
+    *slot*, which is its name while it is live and its id while it is hidden. A topic that is
+    deleted, hidden or restored *vacates* its slot. Its logs go to the broker's trash before any
+    partition is applied, because another topic may need their directories. Live topics are
+    *urgent*, because clients may be waiting for them, so hidden topics are applied last.
 
     Attributes:
-        loop: The owner enters it. It repeats the work that has failed.
+        loop: Applies the due partitions, and repeats work that has failed. The owner enters it.
     """
 
     def __init__(
@@ -102,6 +105,7 @@ class Reconciler:
     # The first step, which does no I/O.
 
     def _on_change(self, change: ClusterChange) -> None:
+        """Updates the roles of the open partitions, and queues the rest of a change for `loop`."""
         self._backlog.settled.clear()
         for topic in change.vacated:
             self._vacated.append(topic)
@@ -124,7 +128,10 @@ class Reconciler:
         self.loop.wake()
 
     def _update(self, topic: TopicInfo, changed: Sequence[PartitionInfo] | None) -> None:
-        """Updates the roles of a topic's `changed` partitions, and makes them due. None means all."""
+        """Updates the roles of a topic's `changed` partitions, and makes those partitions due.
+
+        If `changed` is None, all partitions of the topic count as changed.
+        """
         key = _key_of(topic)
         if changed is None:
             self._backlog.add_topics([key])
@@ -142,12 +149,17 @@ class Reconciler:
     # The second step, which runs in the loop.
 
     async def _apply(self) -> None:
-        overdue_s = self._now_s() + _HIDDEN_WAIT_S
+        """Works until no topic has to vacate its slot and no partition is due.
+
+        Hidden topics give way to urgent ones, but for at most `_HIDDEN_WAIT_S` at a time. After a
+        failure, the topics in progress become due again.
+        """
+        hidden_deadline_s = self._now_s() + _HIDDEN_WAIT_S
         while self._vacated or not self._backlog.is_empty():
             if self._vacated:
                 await self._vacate_next_topic()
                 continue
-            is_overdue = self._now_s() >= overdue_s
+            is_overdue = self._now_s() >= hidden_deadline_s
             due = self._backlog.take(urgent_first=not is_overdue)
             try:
                 await self._apply_topics(due, may_postpone=not is_overdue)
@@ -155,14 +167,16 @@ class Reconciler:
                 self._backlog.add_topics(due)
                 raise
             if is_overdue:
-                overdue_s = self._now_s() + _HIDDEN_WAIT_S
+                hidden_deadline_s = self._now_s() + _HIDDEN_WAIT_S
         self._backlog.settled.set()
 
     async def _vacate_next_topic(self) -> None:
+        """Hands the logs of the first topic in `_vacated` to the broker's trash."""
         topic = self._vacated[0]
         await _for_each(_partitions_of(topic), self._vacate)
         self._vacated.pop(0)
-        # The topic may have returned, and its logs may have been opened, before they were closed here.
+        # The topic may be in the view again, and the logs just closed may have been opened for it.
+        # Making it due, both as a live and as a hidden topic, reopens them.
         self._backlog.add_topics(TopicKey(presence, topic.topic_id) for presence in (LIVE, DELETED))
         await asyncio.sleep(0)
 
@@ -175,7 +189,11 @@ class Reconciler:
             self._partitions.notify_stopped(partition, is_deleted=is_gone and had_log)
 
     async def _apply_topics(self, due: DuePartitions, *, may_postpone: bool) -> None:
-        """Applies partitions. With `may_postpone`, hidden ones give way once urgent work arrives."""
+        """Applies the due partitions.
+
+        With `may_postpone`, it stops at a hidden partition if urgent work has arrived, and makes
+        all topics of `due` due again.
+        """
 
         def until_postponed() -> Iterator[tuple[TopicIdPartition, LogConfig]]:
             for partition, config in self._configure(due):
@@ -188,7 +206,7 @@ class Reconciler:
         await _for_each(until_postponed(), lambda pair: self._apply_partition(*pair))
 
     def _configure(self, due: DuePartitions) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
-        """Gives each topic's open logs its current config, and then yields its due partitions."""
+        """Gives each topic's open logs the current config, and yields its due partitions with it."""
         for (presence, topic_id), numbers in due.items():
             topic = self._view.hosted_topic(topic_id)
             if topic is None or presence_of(topic) is not presence:
@@ -196,14 +214,15 @@ class Reconciler:
             if is_replica_topic(topic.configs):
                 continue  # A read replica's follower opens its partitions.
             if not presence.has_clients and is_being_copied(topic.configs):
-                continue  # All its records are in the bucket.
+                continue  # A hidden linked topic needs no log: all its records are in the bucket.
             config = self._log_config(topic)
             self._logs.update_topic_config(presence.slot(topic_id, topic.name), config)
-            every = (info.partition for info in topic.partitions)
-            for number in every if numbers is None else sorted(numbers):
+            all_numbers = (info.partition for info in topic.partitions)
+            for number in all_numbers if numbers is None else sorted(numbers):
                 yield topic.id_of(number), config
 
     def _log_config(self, topic: TopicInfo) -> LogConfig:
+        """Returns the config of a topic's logs: its configs over the defaults, and its trash state."""
         config = effective_log_config(topic.configs, self._defaults, self._view.defaults)
         presence = presence_of(topic)
         return replace(
@@ -214,12 +233,13 @@ class Reconciler:
         )
 
     async def _apply_partition(self, partition: TopicIdPartition, config: LogConfig) -> None:
+        """Keeps, opens, replaces or deletes a partition's log, as the current view requires."""
         # A log must never be deleted on a stale view, so nothing is awaited before that decision.
         info = self._assignments.current(partition, config.presence)
         if info is None or self._backlog.is_applied(partition, info, config):
             return
         if self._has_changed_kind(partition, config):
-            return  # That change has made the partition due again.
+            return  # The conversion or promotion has made the partition due again.
         self._backlog.forget_applied(partition)
         self._given_up.accept_loss(partition, info, config.presence)
         fate = fate_of_log(
@@ -247,8 +267,9 @@ class Reconciler:
         return None if hosted is None else hosted.kind
 
     async def _delete(self, partition: TopicIdPartition) -> None:
+        """Stops hosting a partition, and deletes its log."""
         was_hosted = self._partitions.close(partition)
-        # If a failed log dir comes back, the log in it is a stray.
+        # A log in a failed log dir cannot be deleted. If the dir comes back, the log is a stray.
         with suppress(LogStorageError):
             await self._logs.delete_exactly(partition)
         if was_hosted:
@@ -257,13 +278,18 @@ class Reconciler:
     async def _open(
         self, partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> None:
+        """Has the right host open a partition, and records it as applied if the host succeeds.
+
+        A storage error is logged and leaves the partition offline.
+        """
         try:
             await self._given_up.begin_again_if_room(partition, info, config)
             if await self._hosts[LogKind.required_by(config)].open(partition, info, config):
                 self._backlog.note_applied(partition, info, config)
         except LogStorageError as error:
             logger.warning("partition_offline", partition=str(partition), error=str(error))
-            # If the replica is offline already, no change of the cluster will bring another attempt.
+            # The error may be the refusal of a log that the trash has given up. If the replica is
+            # offline already, no change of the cluster will bring another attempt, so retry here.
             if self._given_up.accept_loss(partition, info, config.presence):
                 self._backlog.retry(partition, config.presence)
 
@@ -282,7 +308,8 @@ async def _for_each[T](items: Iterator[T], apply: Callable[[T], Awaitable[None]]
     async def work() -> None:
         for count, item in enumerate(items, 1):
             await apply(item)
-            # Most partitions are elsewhere, and nothing else would let the lease be renewed.
+            # Most partitions are on other brokers, and `apply` never suspends for those. Yielding
+            # to the event loop lets the broker renew its lease.
             if not count % _PARTITIONS_PER_STEP:
                 await asyncio.sleep(0)
 

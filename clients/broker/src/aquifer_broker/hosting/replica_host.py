@@ -64,27 +64,33 @@ class ReplicaHost:
         self._checked_listeners.append(listener)
 
     async def put_aside_unassigned(self, topics: Sequence[TopicInfo]) -> None:
-        """Puts aside the logs on disk that none of the cluster's `topics` assigns to this broker.
+        """Renames the logs on disk that none of the cluster's `topics` assigns to this broker.
 
         Call it once, before any log is opened.
         """
-        directories = {
+        recorded_log_dirs = {
             topic.id_of(info.partition): info.directories.get(self._node_id, "")
             for topic in topics
             if kind_of(topic.configs).is_replicated
             for info in topic.partitions
             if self._node_id in info.replicas
         }
-        self._assigned_at_start = frozenset(directories)
-        await self._logs.put_aside_outdated(directories)
+        self._assigned_at_start = frozenset(recorded_log_dirs)
+        await self._logs.put_aside_outdated(recorded_log_dirs)
         live_ids = {topic.topic_id for topic in topics if presence_of(topic).owns_name}
         hidden_ids = {topic.topic_id for topic in topics} - live_ids
-        known = (partition for partition in directories if partition.topic_id in live_ids)
-        await self._logs.delete_strays(known, live_ids, hidden_ids)
+        assigned_live = (
+            partition for partition in recorded_log_dirs if partition.topic_id in live_ids
+        )
+        await self._logs.delete_strays(assigned_live, live_ids, hidden_ids)
 
     async def open(
         self, partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
+        """Opens a replica's log unless it is open or missing, and gives the replica its role.
+
+        Returns whether the replica leads or follows.
+        """
         if (replica := self._replica(partition, config)) is not None:
             return await self._give_role(replica.log, info, config)
         await self._logs.wait_in_place(partition)
@@ -97,9 +103,14 @@ class ReplicaHost:
         return await self._give_role(log, info, config)
 
     def update(self, hosted: Partition) -> None:
+        """Starts or stops a replica as the cluster view requires, without I/O.
+
+        The replica is not started while it is recovering, or while its log must be awaited or is
+        being restructured.
+        """
         assert isinstance(hosted, Replica)
         info = hosted.info
-        # These come from the view, because the log gets its config later than its role.
+        # The configs come from the view, because the log gets its config later than its role.
         configs = self._assignments.configs_of(hosted.topic_id_partition)
         hosted.is_sealed = is_sealed(configs)
         # A replica of a coordinated topic is left over from the topic's conversion.
@@ -117,14 +128,19 @@ class ReplicaHost:
         return hosted if isinstance(hosted, Replica) else None
 
     def _may_be_missing(self, partition: TopicIdPartition, info: PartitionInfo) -> bool:
-        """Whether opening the log could put another in the place of one that this broker had."""
+        """Whether this broker may have had the log before, so that a new one must not replace it."""
         if self._logs.lacks(partition, info.directories.get(self._node_id)):
             return True
-        # A log that was never reported may be on a disk that is absent now. The registration tells.
+        # A log that was never reported to the cluster may be on a disk that is absent now. That is
+        # known only once this process has registered.
         return self._assignments.is_registering() and not self._logs.is_stored(partition)
 
     async def _give_role(self, log: PartitionLog, info: PartitionInfo, config: LogConfig) -> bool:
-        """Hosts an open log unless it must be awaited. Returns whether it now leads or follows."""
+        """Hosts an open log as a replica, unless the log must be awaited.
+
+        Returns whether the replica leads or follows. For a recovering leader, it marks the log as
+        checked and calls the `on_checked` listeners.
+        """
         partition = log.topic_id_partition
         await log.wait_restructured()
         if self._assignments.current(partition, config.presence) != info or not log.is_online:
@@ -176,9 +192,10 @@ class ReplicaHost:
         )
 
     async def _skip_lost_offsets(self, log: PartitionLog, info: PartitionInfo) -> bool:
-        """Takes a recovering leader's log past the offsets of a log that was given up.
+        """Advances a recovering leader's log to `min_resume_offset`, so that no offset is reused.
 
-        Returns False if the partition has changed meanwhile.
+        The offsets below that belonged to a missing log that was given up. Returns False if the
+        partition has changed meanwhile.
         """
         if log.recovery_point >= info.min_resume_offset:
             return True
@@ -187,9 +204,11 @@ class ReplicaHost:
             if self._assignments.current(log.topic_id_partition, log.config.presence) != info:
                 raise NotLeaderError(f"{log.topic_id_partition} has changed during its recovery")
 
-        if lost := range(log.log_end_offset, info.min_resume_offset):
-            log.losses.skipped, partition = lost, str(log.topic_id_partition)
-            logger.warning("lost_offsets_skipped", partition=partition, offsets=offsets_text(lost))
+        if lost_offsets := range(log.log_end_offset, info.min_resume_offset):
+            log.losses.skipped, partition = lost_offsets, str(log.topic_id_partition)
+            logger.warning(
+                "lost_offsets_skipped", partition=partition, offsets=offsets_text(lost_offsets)
+            )
         try:
             await log.skip_to(info.min_resume_offset, leader_epoch=info.leader_epoch, admit=admit)
             admit()

@@ -14,8 +14,8 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.protocol.client import Client, Referral
 
 REFERRAL_INTERVAL_S: Final = 60.0
-"""How long a consumer is served here after it has declined referrals. One that has followed returns
-after five minutes.
+"""How long a consumer is served here after it has declined referrals. A consumer that has followed a
+referral returns only after five minutes.
 """
 _MAX_REFERRALS: Final = 3
 """Any consumer comes back now and then, as after an error or a rebalance."""
@@ -25,9 +25,13 @@ _MAX_REFERRALS: Final = 3
 class RackConsumer:
     """A consumer that has set `client.rack`.
 
+    A *referral* is a response that sends the consumer to a preferred read replica which Metadata
+    does not list as a replica.
+
     Attributes:
-        has_zone: Its client id names a zone, so Metadata has already sent it to a broker there.
-        has_selector: The broker has a `replica.selector.class`.
+        has_zone: The client id names a zone, so Metadata has already sent the consumer to a broker
+            there.
+        has_selector: This broker has a `replica.selector.class`.
     """
 
     view: ClusterView
@@ -45,7 +49,7 @@ class RackConsumer:
         return tail_brokers(self.view, self.client.listener).get(self.rack, ())
 
     def shown_replicas(self, topic_name: str, info: PartitionInfo) -> Sequence[int]:
-        """The replicas that Metadata lists for a client without a zone."""
+        """Returns the replicas of a partition that Metadata lists for a client without a zone."""
         if topic_name not in self._placements:
             if (topic := self.view.topic(topic_name)) is None:
                 return ()
@@ -54,23 +58,26 @@ class RackConsumer:
         return self._placements[topic_name](info).replicas
 
     def has_declined(self, partition: TopicIdPartition) -> bool:
-        """Whether it keeps coming straight back from a read replica that is not listed."""
+        """Whether the consumer keeps coming straight back after referrals."""
         return self._earlier_referrals(partition) >= _MAX_REFERRALS
 
     def note_referral(self, partition: TopicIdPartition) -> None:
-        """Records that this fetch sends it to a read replica that is not listed."""
+        """Records that this fetch gives the consumer a referral."""
         attempts = self._earlier_referrals(partition) + 1
         self.client.referrals[partition] = Referral(self.correlation_id, time.monotonic(), attempts)
 
     def _earlier_referrals(self, partition: TopicIdPartition) -> int:
-        """Counts the recent referrals by other fetches. One fetch can read a partition several times."""
+        """Counts the recent referrals of a partition by fetches before this one.
+
+        One fetch can read a partition several times, so its own referral is subtracted.
+        """
         last = self.client.referrals.get(partition)
         if last is None or time.monotonic() >= last.time_s + REFERRAL_INTERVAL_S:
             return 0
         return last.attempts - (last.correlation_id == self.correlation_id)
 
     def is_near(self, broker_id: int) -> bool:
-        """Whether a broker is in its rack, and serves."""
+        """Whether a broker is in the consumer's rack, is alive and has not withdrawn."""
         broker = self.view.brokers.get(broker_id)
         return bool(
             broker and broker.alive and broker.rack == self.rack and not broker.is_withdrawn

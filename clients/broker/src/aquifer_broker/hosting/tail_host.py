@@ -44,6 +44,10 @@ class TailHost:
     async def open(
         self, partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
+        """Opens an empty tail unless the partition has one, and gives the partition its role.
+
+        Returns False if the partition's state is no longer `info`, or if its topic is gone.
+        """
         if (hosted := self._partitions.in_slot(partition, config.presence)) is None:
             log = await self._logs.create_tail(partition, config)
             if (current := self._assignments.current(partition, config.presence)) is None:
@@ -51,6 +55,7 @@ class TailHost:
             log.losses.gaps = partial(self._assignments.gaps_of, partition)
             partition_class = LinkedPartition if config.is_linked else CoordinatedPartition
             hosted = self._partitions.add(partition_class(log, current, self._context))
+            # A tail that a request is waiting for counts as read.
             hosted.was_read = partition in self._partitions.demand
             self._partitions.demand.discard(partition)
         self.update(hosted)

@@ -12,27 +12,31 @@ _LINGER_S: Final = 5.0
 class TailReaders:
     """An async context manager that surrounds each consumer's fetch.
 
+    A *tail* is a coordinated partition's log in memory. The components that fill tails may rest
+    while no consumer reads. Entering the context resumes them, and waits until they are up to date.
+
     Attributes:
-        resting: For each follower of tails that is resting, the call that returns once it is up to date again.
+        resting: For each resting component, a function that resumes it and waits until it is up to
+            date. The dict is used as an ordered set.
     """
 
     def __init__(self) -> None:
         self.resting: dict[Callable[[], Awaitable[None]], None] = {}
         self._now_s = asyncio.get_running_loop().time
         self._fetches = 0
-        self._last_s = -inf
+        self._last_fetch_s = -inf
 
     @property
     def are_present(self) -> bool:
         """Whether a fetch is in progress, or ended within `_LINGER_S`."""
-        return self._fetches > 0 or self._now_s() - self._last_s < _LINGER_S
+        return self._fetches > 0 or self._now_s() - self._last_fetch_s < _LINGER_S
 
     async def __aenter__(self) -> None:
-        self._last_s = self._now_s()
+        self._last_fetch_s = self._now_s()
         if self.resting:
             await asyncio.gather(*(resume() for resume in self.resting))
         self._fetches += 1
 
     async def __aexit__(self, *_: object) -> None:
         self._fetches -= 1
-        self._last_s = self._now_s()
+        self._last_fetch_s = self._now_s()

@@ -22,6 +22,7 @@ _OBSERVED: Final[list[LagMonitor]] = []
 
 
 def _observe(kind: LagKind, _options: CallbackOptions) -> list[Observation]:
+    """Returns a gauge's observations: the latest lag of each group and topic of one kind."""
     return [
         Observation(lag, {semconv.GROUP.key: series.group, semconv.TOPIC.key: series.topic})
         for monitor in tuple(_OBSERVED)

@@ -24,10 +24,12 @@ class _Measurement:
 
 
 class _Ends(Mapping[KafkaUuid, Mapping[int, int]]):
-    """The high watermarks of led partitions. Only the topics that are looked up cost time.
+    """The high watermarks of the partitions that this broker leads, by topic id and partition.
+
+    A topic's high watermarks are read only when the topic is looked up.
 
     Attributes:
-        measured: The partitions whose end was returned.
+        measured: The partitions whose high watermark a lookup has returned.
     """
 
     def __init__(self, led: Mapping[KafkaUuid, Mapping[int, Partition]]) -> None:
@@ -47,7 +49,7 @@ class _Ends(Mapping[KafkaUuid, Mapping[int, int]]):
 
 
 class LagMonitor:
-    """Holds the latest measurement of one kind of groups."""
+    """Holds the latest measurement of the lag of either consumer groups or share groups."""
 
     def __init__(
         self,
@@ -67,10 +69,10 @@ class LagMonitor:
             self._note_role(hosted)
 
     async def measure(self) -> None:
-        """Replaces the measurement. After a failure there is none.
+        """Measures the lags again. A failure leaves the measurement empty.
 
         Raises:
-            AquiferError: the metadata service does not respond.
+            AquiferError: The metadata service does not respond.
         """
         measurement = _Measurement()
         try:
@@ -80,16 +82,24 @@ class LagMonitor:
             self._latest = measurement
 
     def lags(self) -> dict[Series, int]:
-        """The measured lags, without sums that include a partition no longer led here. Any thread may call it."""
+        """Returns the measured lag of each group and topic. Any thread may call it.
+
+        A lag is a sum over partitions, so a topic is left out if this broker has stopped leading
+        one of its measured partitions. `OTHER`, which sums several topics, is then left out too.
+        """
         latest = self._latest
-        moved = {
+        outdated_topics = {
             partition.topic_id_partition.topic
             for partition in latest.partitions
             if not partition.is_leader
         }
-        if moved:
-            moved.add(OTHER.topic)
-        return {series: lag for series, lag in latest.lags.items() if series.topic not in moved}
+        if outdated_topics:
+            outdated_topics.add(OTHER.topic)
+        return {
+            series: lag
+            for series, lag in latest.lags.items()
+            if series.topic not in outdated_topics
+        }
 
     async def _measure(self, ends: _Ends) -> _Measurement:
         summary = await self._metadata.summarize_lag(
@@ -100,19 +110,21 @@ class LagMonitor:
         return _Measurement(partitions=ends.measured, lags=lags_by_series(summary, names))
 
     def _note_role(self, hosted: Partition) -> None:
+        """Keeps `_led` equal to the partitions that this broker leads, hidden topics excepted."""
         identity = hosted.topic_id_partition
-        led = self._led.setdefault(identity.topic_id, {})
+        led_in_topic = self._led.setdefault(identity.topic_id, {})
         if hosted.is_leader and hosted.log.config.presence.has_clients:
-            led[identity.partition] = hosted
-        elif led.get(identity.partition) is hosted:
-            del led[identity.partition]
-        if not led:
+            led_in_topic[identity.partition] = hosted
+        elif led_in_topic.get(identity.partition) is hosted:
+            del led_in_topic[identity.partition]
+        if not led_in_topic:
             del self._led[identity.topic_id]
 
 
 def _knows_end(hosted: Partition) -> bool:
-    """Whether this broker leads with a current high watermark.
+    """Whether this broker leads a partition and its high watermark is current.
 
-    A new leader's may trail its predecessor's, and ListOffsets withholds it too (KIP-207).
+    A new leader's high watermark may trail its predecessor's. ListOffsets withholds it too
+    (KIP-207).
     """
     return hosted.is_leader and hosted.log.high_watermark >= hosted.epoch_start_offset

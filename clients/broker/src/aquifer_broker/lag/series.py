@@ -23,9 +23,9 @@ OTHER: Final = Series("(other)", "(other)")
 
 
 def group_label(group_id: str) -> str:
-    """The attribute value for a group: its id, unless that is long or unprintable.
+    """Returns the metric attribute for a group: its id, unless that is long or unprintable.
 
-    A hash then keeps it apart from similar ids.
+    Such an id is escaped and shortened, and gets a hash that keeps it apart from similar ids.
     """
     encoded = group_id.encode()
     if group_id.isprintable() and len(encoded) <= LAG_GROUP_ID.most:
@@ -36,7 +36,10 @@ def group_label(group_id: str) -> str:
 
 
 def lags_by_series(summary: LagSummary, topics: Mapping[KafkaUuid, str]) -> dict[Series, int]:
-    """The lags by series, given the names of the topics."""
+    """Returns the lag of each series in a summary. `topics` maps topic ids to names.
+
+    The largest lags get a series of their own, and the rest are summed under `OTHER`.
+    """
     lags: Counter[Series] = Counter()
     for group_lag in summary.largest:
         lags[Series(group_label(group_lag.group_id), topics[group_lag.topic_id])] += group_lag.lag

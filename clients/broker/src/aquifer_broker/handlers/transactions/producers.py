@@ -39,8 +39,10 @@ class InitProducerIdHandler(ApiHandler):
         }
 
     async def _initialize(self, body: InitProducerIdRequest) -> ProducerIdentity:
+        """Validates the request, and returns the id and epoch that the producer is to use."""
         services = self._services
         expected = ProducerIdentity(body.producer_id, body.producer_epoch)
+        # A producer must send both its current id and its epoch, or -1 for both.
         if body.transactional_id == "" or expected.count(-1) == 1:
             raise TransactionError(ErrorCode.invalid_request)
         if body.transactional_id is None:

@@ -1,4 +1,10 @@
-"""Log append: validate, assign offsets, write, update state."""
+"""Appends to a log on disk: validates batches, assigns offsets, writes, and updates the state.
+
+A segment's data batches are of one *kind*: either inline records, or the placeholders of a
+leader-based diskless topic. A placeholder's `Coordinates` say where its batch is in a WAL file. A
+segment of placeholders has a *summary* in memory, a `DisklessSegment`, which describes the real
+batches.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -26,7 +32,11 @@ def append_records(
     leader_epoch: int,
     origin: AppendOrigin,
 ) -> AppendInfo:
-    """Appends batches in one write to the page cache; see `PartitionLog.append` for errors."""
+    """Appends batches in one write to the page cache, and returns their offsets.
+
+    A retry of an earlier append writes nothing, and returns that append's offsets.
+    `PartitionLog.append` lists the errors.
+    """
     now_ms = resources.clock.now_ms()
     analyzed = analyze_records(records, origin, state.config, now_ms)
     if not analyzed.batches:
@@ -42,23 +52,23 @@ def append_records(
     is_diskless: bool | None = None
     markers: list[EndTxnMarker | None] = []
     coordinates: list[Coordinates | None] = []
-    extra_bytes = 0
+    extra_bytes = 0  # By how much the real batches are larger than their placeholders.
     for batch in batches:
-        marker = stored = None
+        marker = batch_coordinates = None
         if batch.is_control:
             marker = marker_of(batch)
         else:
             if is_diskless is None:
                 is_diskless = is_placeholder(batch)
             if is_diskless:
-                stored = coordinates_of(batch)
-                extra_bytes += stored.size_bytes - batch.size_bytes
+                batch_coordinates = coordinates_of(batch)
+                extra_bytes += batch_coordinates.size_bytes - batch.size_bytes
         markers.append(marker)
-        coordinates.append(stored)
+        coordinates.append(batch_coordinates)
     if origin is not AppendOrigin.REPLICATION and (
-        earlier := _admit(state, batches, markers, coordinates[0], origin)
+        earlier_append := _admit(state, batches, markers, coordinates[0], origin)
     ):
-        return earlier
+        return earlier_append
     plan = _plan(state, analyzed, leader_epoch, origin, now_ms)
     first_offset, last_offset = plan.batches[0].base_offset, plan.batches[-1].last_offset
     if origin is AppendOrigin.REPLICATION and not is_diskless and _has_holes(state, batches):
@@ -93,7 +103,15 @@ def _admit(
     stored: Coordinates | None,
     origin: AppendOrigin,
 ) -> AppendInfo | None:
-    """Runs a leader's producer and WAL checks. If the batch is a duplicate, returns the result of its first append."""
+    """Checks a leader's append against the producer state and, for a placeholder, the WAL floor.
+
+    Returns the result of the first append if this one is a duplicate, and None if it may be
+    written. A failed check raises.
+
+    Args:
+        stored: Where the first batch is in a WAL file, or None if it is not a placeholder. It is
+            checked only in a client's append.
+    """
     if origin is not AppendOrigin.CLIENT:
         stored = None
     if stored is not None and (earlier := find_commit(state, stored)) is not None:
@@ -116,6 +134,7 @@ def _admit(
 def _plan(
     state: LogState, analyzed: AnalyzedRecords, leader_epoch: int, origin: AppendOrigin, now_ms: int
 ) -> AppendPlan:
+    """Plans an append. A follower keeps the offsets of the batches, and a leader assigns them."""
     if origin is AppendOrigin.REPLICATION:
         return plan_replica_append(
             analyzed, next_offset=state.log_end_offset, leader_epochs=state.leader_epochs
@@ -133,6 +152,11 @@ def _plan(
 def _segment_for(
     state: LogState, resources: LogResources, plan: AppendPlan, added_bytes: int, now_ms: int
 ) -> LogSegment:
+    """Returns the segment to append to: the active one, or a new one if the log must roll.
+
+    A segment of placeholders rolls by the size of its real batches. It also rolls if its summary is
+    incomplete.
+    """
     active = state.segments.active
     summary = state.segments.diskless.get(active)
     is_corrupt = summary is not None and not summary.is_complete
@@ -148,9 +172,11 @@ def _segment_for(
 
 
 def _change_kind(state: LogState, resources: LogResources, offset: int, now_ms: int) -> LogSegment:
-    """Returns a segment for the other kind of data batch, inline records or placeholders.
+    """Returns a segment for an append whose data batches are not of the active segment's kind.
 
-    Control batches fit either kind.
+    A segment of placeholders is rolled. Any other segment is scanned, and becomes a segment of
+    placeholders if it has no inline records, because control batches fit either kind. Otherwise it
+    is rolled too.
     """
     segments = state.segments
     if segments.active in segments.diskless:
@@ -168,17 +194,24 @@ def _update_state(
     plan: AppendPlan,
     written: Iterable[tuple[RecordBatch, AppendedBatch, EndTxnMarker | None, Coordinates | None]],
 ) -> None:
+    """Updates the log's size, leader epochs, summary, producers and aborts after a write.
+
+    `written` has, for each batch: the batch as received, its final offsets, its transaction marker
+    if it is one, and its coordinates if it is a placeholder.
+    """
     state.segments.size_bytes += plan.size_bytes
     for entry in plan.epochs:
         if state.leader_epochs.assign(entry.epoch, entry.start_offset):
             state.epochs_saved = False
     summary = state.segments.diskless.get(segment)
-    for batch, appended, marker, stored in written:
+    for batch, appended, marker, batch_coordinates in written:
         if summary is not None:
-            _summarize(summary, plan, batch, appended, stored)
-        completed = state.producers.apply(batch, appended, marker)
-        if completed is not None and completed.is_aborted:
-            segment.transaction_index.append(state.producers.aborted_transaction(completed))
+            _summarize(summary, plan, batch, appended, batch_coordinates)
+        completed_transaction = state.producers.apply(batch, appended, marker)
+        if completed_transaction is not None and completed_transaction.is_aborted:
+            segment.transaction_index.append(
+                state.producers.aborted_transaction(completed_transaction)
+            )
 
 
 def _summarize(
@@ -186,17 +219,18 @@ def _summarize(
     plan: AppendPlan,
     batch: RecordBatch,
     appended: AppendedBatch,
-    stored: Coordinates | None,
+    coordinates: Coordinates | None,
 ) -> None:
-    """Adds a written batch to the segment's summary.
+    """Adds a written placeholder, or a marker if `coordinates` is None, to the segment's summary.
 
-    `batch` lacks the offsets, leader epoch and append time that a leader sets.
+    `batch` lacks the offsets, leader epoch and append time that a leader sets. A marker is
+    therefore read back from the file, and a placeholder gets them from `appended` and `plan`.
     """
-    if stored is None:
+    if coordinates is None:
         position = summary.logical_bytes - summary.extra_bytes
         written = summary.segment.log_file.read_now(position, appended.size_bytes)
         summary.add_marker(RecordBatch(written))
         return
     epoch = batch.partition_leader_epoch if plan.leader_epoch is None else plan.leader_epoch
-    is_stamped = plan.log_append_time_ms >= 0 or bool(batch.attributes & TIMESTAMP_TYPE_MASK)
-    summary.add_placeholder(appended, stored, epoch, is_stamped=is_stamped)
+    has_append_time = plan.log_append_time_ms >= 0 or bool(batch.attributes & TIMESTAMP_TYPE_MASK)
+    summary.add_placeholder(appended, coordinates, epoch, is_stamped=has_append_time)

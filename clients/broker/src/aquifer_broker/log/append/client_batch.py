@@ -1,7 +1,12 @@
 """Validation and recompression of a producer's batch (Kafka's `LogValidator`).
 
-Needs only the topic's configuration, not a log. Rules run in Kafka's order, so a batch with several
-faults gets the same error code. Producer sequences and offsets are the caller's concern.
+Validation needs only the topic's configuration, not a log. Rules run in Kafka's order, so a batch
+with several faults gets the same error code as in Kafka. Producer sequences and offsets are the
+caller's concern.
+
+A batch is validated in a *lane*: `INLINE` on the event loop, or `SMALL`, `MEDIUM` or `LARGE` on
+threads. A `LaneMeter` counts the work, and raises `LaneOverrunError` if the batch costs more than
+its lane allows. Validation then starts over in a larger lane.
 """
 
 from contextlib import suppress
@@ -101,7 +106,10 @@ async def validate_client_batch_async(
     allow_zstd: bool = True,
     work: RequestWork | None = None,
 ) -> RecordBatch:
-    """Like `validate_client_batch`, but moves recompression and large batches to a thread.
+    """Validates a producer's batch in the cheapest lane that fits, and returns the batch to store.
+
+    Large batches and those that need recompression go to a thread. The result and the other errors
+    are those of `validate_client_batch`.
 
     Raises:
         UnsupportedCompressionError: The batch uses zstd and `allow_zstd` is false.
@@ -123,7 +131,7 @@ async def validate_client_batch_async(
         try:
             return work.run_inline(INLINE, _validate_records, batch, config, now_ms)
         except LaneOverrunError:
-            pass
+            pass  # The batch starts over in the largest lane, below.
     else:
         for lane in (SMALL, MEDIUM):
             if count <= lane.records and size_bytes <= lane.size_bytes:
@@ -141,6 +149,8 @@ def check_batch_size(batch: RecordBatch, config: LogConfig) -> None:
 
 
 def _only_batch(records: Buffer) -> RecordBatch:
+    """Returns the one v2 batch that `records` must consist of, or raises an error that says why not."""
+    # The usual case needs only the header.
     if len(records) >= BATCH_HEADER.size:
         header = BATCH_HEADER.unpack_from(records)
         _, length, _, magic = header[:4]
@@ -157,9 +167,10 @@ def _only_batch(records: Buffer) -> RecordBatch:
 
 
 def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:  # noqa: C901
-    """Checks the header and CRC of a request's only batch.
+    """Returns the only batch in `records`, after checking its header and CRC.
 
-    It runs for every batch, so it calls a helper only to raise that helper's error.
+    This runs for every batch, so the size, CRC and count are tested inline for speed. The helpers
+    that repeat those tests are called only to raise their errors.
     """
     batch = _only_batch(records)
     offset, length, _, _, crc, attributes, delta, _, _, producer_id, epoch, sequence, count = (
@@ -194,11 +205,16 @@ def _validate_header(records: Buffer, config: LogConfig) -> RecordBatch:  # noqa
 def _validate_records(
     meter: LaneMeter, batch: RecordBatch, config: LogConfig, now_ms: int
 ) -> RecordBatch:
-    attributes, _, base_ms, stated_ms, _, _, _, count = batch.header[5:]
+    """Checks every record of a batch whose header is valid, and returns the batch to store.
+
+    The batch is rebuilt if the topic requires another codec, if its offset deltas do not count up
+    from 0, or if its header states the wrong max timestamp.
+    """
+    attributes, _, base_ms, stated_max_ms, _, _, _, count = batch.header[5:]
     sent_codec = attributes & CODEC_MASK
     try:
         data = _decompressed(meter, batch) if sent_codec else bytes(batch.records_data)
-        deltas, keyed, sequential = scan_records(data, count, meter)
+        timestamp_deltas, all_have_keys, has_sequential_offsets = scan_records(data, count, meter)
     except CorruptRecordError as error:
         # The checksum matched, so a retry, which CORRUPT_MESSAGE invites, cannot help.
         raise InvalidRecordError(error.message) from error
@@ -206,46 +222,57 @@ def _validate_records(
         _check_record_sizes(meter, data, count, config.max_decompressed_message_bytes)
     if attributes & TIMESTAMP_TYPE_MASK:
         raise InvalidTimestampError("a producer must not set the timestamp type to LogAppendTime")
-    deltas.discard(_NO_TIMESTAMP - base_ms)
-    first_ms, last_ms = allowed_timestamps(config, now_ms)
-    newest_ms = base_ms + max(deltas) if deltas else _NO_TIMESTAMP
-    is_in_time = not deltas or (first_ms <= base_ms + min(deltas) and newest_ms <= last_ms)
-    if not is_in_time or (not keyed and config.compact):
-        allowed = range(first_ms, last_ms + 1)
+    # Records without a timestamp are exempt from the timestamp limits.
+    timestamp_deltas.discard(_NO_TIMESTAMP - base_ms)
+    earliest_allowed_ms, latest_allowed_ms = allowed_timestamps(config, now_ms)
+    newest_ms = base_ms + max(timestamp_deltas) if timestamp_deltas else _NO_TIMESTAMP
+    is_in_time = not timestamp_deltas or (
+        earliest_allowed_ms <= base_ms + min(timestamp_deltas) and newest_ms <= latest_allowed_ms
+    )
+    if not is_in_time or (not all_have_keys and config.compact):
+        allowed = range(earliest_allowed_ms, latest_allowed_ms + 1)
         raise _record_errors(meter, batch, data, allowed, keys_required=config.compact)
     newest_ms = max(newest_ms, _NO_TIMESTAMP)
-    target = _TARGET_CODECS.get(config.compression_type, sent_codec)
-    if target != sent_codec or not sequential:
-        if not sequential:
+    target_codec = _TARGET_CODECS.get(config.compression_type, sent_codec)
+    if target_codec != sent_codec or not has_sequential_offsets:
+        if not has_sequential_offsets:
             data = renumber_records(data, meter)
-        codec = CompressionCodec(target)
+        codec = CompressionCodec(target_codec)
         payload = _compressed(meter, codec, data, config)
         batch = rebuild_batch(batch, payload, codec=codec, max_timestamp_ms=newest_ms)
         check_batch_size(batch, config)
-    elif newest_ms != stated_ms:
+    elif newest_ms != stated_max_ms:
         batch = rebuild_batch(batch, batch.records_data, max_timestamp_ms=newest_ms)
     return batch
 
 
 def _check_record_sizes(meter: LaneMeter, data: bytes, count: int, limit_bytes: int) -> None:
-    at = 0
+    """Raises `InvalidRecordError` if one of the `count` records in `data` exceeds `limit_bytes`."""
+    position = 0
     for _ in meter.paced(range(count)):
-        size_bytes, at = read_varint(data, at)
+        size_bytes, position = read_varint(data, position)
         if size_bytes > limit_bytes:
             raise InvalidRecordError(
                 f"a record has {size_bytes} bytes, max.decompressed.message.bytes allows {limit_bytes}"
             )
-        at += size_bytes
+        position += size_bytes
 
 
 def _decompressed(meter: LaneMeter, batch: RecordBatch) -> bytes:
+    """Returns a batch's decompressed records, and charges their size to the meter.
+
+    Raises:
+        LaneOverrunError: Decompression failed in a lane other than `LARGE`.
+        CorruptRecordError: Decompression failed in `LARGE`.
+    """
     codec, limit_bytes = batch.codec, meter.lane.size_bytes
     try:
         data = decompress_new_records(codec, batch.records_data, limit_bytes, meter)
     except CorruptRecordError as error:
         if isinstance(error, ExpansionError):
             meter.decompressed_bytes = limit_bytes
-        # Only the text of a codec's error tells damage from a full buffer, so the last lane decides.
+        # Damaged data and output beyond the lane's limit differ only in the text of the codec's
+        # error. The batch is therefore rejected only once it has failed in the largest lane.
         if meter.lane is not LARGE:
             raise LaneOverrunError from error
         raise
@@ -254,6 +281,12 @@ def _decompressed(meter: LaneMeter, batch: RecordBatch) -> bytes:
 
 
 def _compressed(meter: LaneMeter, codec: CompressionCodec, data: bytes, config: LogConfig) -> bytes:
+    """Compresses records at the topic's level for `codec`.
+
+    Raises:
+        LaneOverrunError: That costs more than the lane allows. A slow level counts
+            `_SLOW_LEVEL_FACTOR` times as much as a fast one.
+    """
     if codec is CompressionCodec.NONE:
         return data
     level = getattr(config, f"compression_{codec.name.lower()}_level", None)
@@ -276,14 +309,18 @@ def allowed_timestamps(config: LogConfig, now_ms: int) -> tuple[int, int]:
 def _record_errors(
     meter: LaneMeter, batch: RecordBatch, data: bytes, allowed: range, *, keys_required: bool
 ) -> InvalidRecordError | InvalidTimestampError:
-    """Names the invalid records (KIP-467). As in Kafka, a timestamp error decides the error code."""
-    kind: type[InvalidRecordError | InvalidTimestampError] = InvalidRecordError
+    """Returns an error that lists the records with a missing key or a bad timestamp (KIP-467).
+
+    As in Kafka, it is a timestamp error if any listed record has a bad timestamp. `data` holds the
+    batch's decompressed records, and `allowed` is the range of valid timestamps.
+    """
+    error_class: type[InvalidRecordError | InvalidTimestampError] = InvalidRecordError
     errors: list[tuple[int, str]] = []
     for index, record in enumerate(meter.paced(decode_records(batch, lambda *_: data))):
         if keys_required and record.key is None:
             errors.append((index, "a compacted topic requires a key in every record"))
         elif (timestamp := record.timestamp_ms) != _NO_TIMESTAMP and timestamp not in allowed:
-            kind = InvalidTimestampError
+            error_class = InvalidTimestampError
             side = "before" if timestamp < allowed.start else "after"
             errors.append(
                 (
@@ -298,6 +335,6 @@ def _record_errors(
             break
     if not errors:
         return InvalidTimestampError("a record's timestamp does not fit in 64 bits")
-    error = kind(f"record {errors[0][0]}: {errors[0][1]}")
+    error = error_class(f"record {errors[0][0]}: {errors[0][1]}")
     error.record_errors = errors
     return error

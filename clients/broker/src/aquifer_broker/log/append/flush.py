@@ -33,20 +33,24 @@ async def flush_log(state: LogState, offset: int) -> None:
 
 
 def _unflushed(state: LogState, offset: int) -> list[LogSegment]:
-    # Retention may have deleted some in the meantime.
+    """Returns the segments to fsync so that all records below `offset` are durable.
+
+    They include all of `state.finished`, the rolled segments whose last writes are not flushed yet.
+    """
+    # Retention may have deleted some of the finished segments since they were rolled.
     finished = [
         segment for segment in state.finished if state.segments.get(segment.base_offset) is segment
     ]
     state.finished = finished
     if offset <= state.recovery_point:
         return list(finished)
-    grown = [
+    past_recovery_point = [
         segment
         for segment in state.segments.from_offset(state.recovery_point)
         if segment.base_offset < offset and segment not in finished
     ]
     # Flush in order, so that a power failure leaves no gap.
-    return sorted([*finished, *grown], key=lambda segment: segment.base_offset)
+    return sorted([*finished, *past_recovery_point], key=lambda segment: segment.base_offset)
 
 
 async def save_leader_epochs(state: LogState) -> None:
@@ -56,9 +60,11 @@ async def save_leader_epochs(state: LogState) -> None:
 
 
 async def _save_leader_epochs(state: LogState) -> None:
+    """Writes the leader epoch checkpoint if it is outdated. The caller holds `state.flushing`."""
     if state.epochs_saved:
         return
     text = format_leader_epochs(state.leader_epochs.entries)
+    # The flag is set before the write, so that a change during the write can clear it again.
     state.epochs_saved = True
     try:
         await on_disk(_write_epochs, state, text)

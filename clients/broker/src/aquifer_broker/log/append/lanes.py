@@ -83,7 +83,7 @@ LARGE: Final = Lane(
 
 
 def check_limit(bound: Bound, amount: int, kind: type[InvalidRequestError]) -> None:
-    """Like `Bound.check`, with the Kafka error code of `kind`."""
+    """Raises an error of the class `kind` if `amount` exceeds the bound."""
     if amount > bound.most:
         raise kind(bound.refusal(amount).message, metadata={"limit": bound.name})
 
@@ -91,7 +91,8 @@ def check_limit(bound: Bound, amount: int, kind: type[InvalidRequestError]) -> N
 class LaneMeter(WorkMeter):
     """Measures one attempt to validate a batch, and enforces the limits of the batch and of its lane.
 
-    In a thread it releases the GIL often. The event loop would otherwise wait 5 ms for it after each system call.
+    In a thread the meter releases the GIL often, with `time.sleep(0)`. The event loop would
+    otherwise wait 5 ms for the GIL after each system call.
     """
 
     __slots__ = ("_blocks", "_headers", "_next_check", "decompressed_bytes", "lane")
@@ -102,6 +103,10 @@ class LaneMeter(WorkMeter):
         self._headers = self._blocks = self._next_check = 0
 
     def add_headers(self, count: int, records: int = 1) -> None:
+        """Counts `count` headers for each of `records` records.
+
+        The limits are checked, and the GIL is released, only every few hundred headers.
+        """
         self._headers += count * records
         if self._headers > self._next_check:
             check_limit(HEADERS_PER_RECORD, count, InvalidRecordError)

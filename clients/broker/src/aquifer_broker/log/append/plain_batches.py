@@ -31,44 +31,50 @@ _UNCOMPRESSED: Final = ("producer", "uncompressed")
 def plain_headers(
     meter: LaneMeter, batches: Iterable[bytes | None], config: LogConfig, now_ms: int
 ) -> list[BatchHeader]:
-    """Returns the headers of the leading plain batches.
+    """Returns the headers of `batches` up to the first batch that is not plain.
 
-    Together they cost at most what the meter's lane allows one batch.
+    The list also ends where the batches together would cost more than the meter's lane allows for
+    one batch.
     """
     headers: list[BatchHeader] = []
     if config.compression_type not in _UNCOMPRESSED:
         return headers
     max_bytes, needs_keys = min(config.max_message_bytes, config.segment_bytes), config.compact
-    first_ms, last_ms = allowed_timestamps(config, now_ms)
-    first_ms = max(first_ms, 0)
-    room_bytes, room_records = meter.lane.size_bytes, meter.lane.records
+    earliest_allowed_ms, latest_allowed_ms = allowed_timestamps(config, now_ms)
+    earliest_allowed_ms = max(earliest_allowed_ms, 0)
+    bytes_left, records_left = meter.lane.size_bytes, meter.lane.records
     for data in batches:
         if data is None or not BATCH_HEADER_BYTES <= (size_bytes := len(data)) <= max_bytes:
             break
         header = BATCH_HEADER.unpack_from(data)
-        offset, length, _, magic, crc, attributes, delta, base_ms, max_ms = header[:9]
+        base_offset, length, _, magic, crc, attributes, last_offset_delta, base_ms, max_ms = header[
+            :9
+        ]
         producer_id, epoch, sequence, count = header[9:]
-        room_bytes, room_records = room_bytes - size_bytes, room_records - count
+        bytes_left, records_left = bytes_left - size_bytes, records_left - count
+        # Attributes of 0 mean uncompressed, outside a transaction, and with CreateTime.
         if not (
-            offset == attributes == 0
+            base_offset == attributes == 0
             and magic == MAGIC
             and LOG_OVERHEAD_BYTES + length == size_bytes
-            and 0 <= delta == count - 1
+            and 0 <= last_offset_delta == count - 1
             and (producer_id < 0 or (epoch >= 0 and sequence >= 0))
-            and room_bytes >= 0
-            and room_records >= 0
+            and bytes_left >= 0
+            and records_left >= 0
             and crc32c(data[ATTRIBUTES_POSITION:]) == crc
         ):
             break
         try:
-            deltas, is_keyed, is_sequential = scan_records(data[BATCH_HEADER_BYTES:], count, meter)
+            timestamp_deltas, is_keyed, is_sequential = scan_records(
+                data[BATCH_HEADER_BYTES:], count, meter
+            )
         except AquiferError, LaneOverrunError:
             break
         if not (
             is_sequential
             and (is_keyed or not needs_keys)
-            and first_ms <= base_ms + min(deltas)
-            and base_ms + max(deltas) == max_ms <= last_ms
+            and earliest_allowed_ms <= base_ms + min(timestamp_deltas)
+            and base_ms + max(timestamp_deltas) == max_ms <= latest_allowed_ms
         ):
             break
         headers.append(header)
