@@ -1,4 +1,8 @@
-"""Reads a few groups at a time, of the broker nodes or of Apache Kafka."""
+"""Reads a few groups at a time, of the broker nodes or of Apache Kafka.
+
+A *position* is a group's offset in one partition. A *refusal* is the error, of any kind, that kept
+the brokers from describing a group.
+"""
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -73,15 +77,23 @@ class GroupClusters:
 
 
 async def find_group_clusters(session: Session, snapshot: Snapshot) -> GroupClusters:
-    """Finds out which kinds of cluster there are. Raises `AquiferError` if the metadata service fails."""
-    given = session.options.kafka
-    settings = ClientSettings.read(given.bootstrap, given.command_config, given.properties)
+    """Returns readers of the groups of the broker nodes and of Apache Kafka, for those that exist.
+
+    Apache Kafka is taken to exist if its brokers report to the metadata service, or if
+    `--bootstrap` is given and does not lead to the broker nodes. If neither kind of cluster is
+    found, the broker nodes are assumed.
+
+    Raises:
+        AquiferError: the metadata service failed.
+    """
+    options = session.options.kafka
+    settings = ClientSettings.read(options.bootstrap, options.command_config, options.properties)
     apache = _ApacheGroups(session, snapshot)
     if not has_broker_nodes(snapshot):
         if settings.bootstrap or await session.metadata.kafka_reports():
             return GroupClusters(nodes=None, apache_kafka=apache)
-    elif await _names_apache_kafka(session, snapshot):
-        # The login is Apache Kafka's, and is sent to nobody else.
+    elif await _bootstrap_is_apache_kafka(session, snapshot):
+        # The login in `settings` is for Apache Kafka, and must not be sent to the broker nodes.
         nodes = _NodeGroups(session, snapshot, ClientSettings())
         return GroupClusters(nodes=nodes, apache_kafka=apache)
     return GroupClusters(
@@ -90,7 +102,7 @@ async def find_group_clusters(session: Session, snapshot: Snapshot) -> GroupClus
     )
 
 
-async def _names_apache_kafka(session: Session, snapshot: Snapshot) -> bool:
+async def _bootstrap_is_apache_kafka(session: Session, snapshot: Snapshot) -> bool:
     """Whether `--bootstrap` is given, and is not known to lead to the broker nodes."""
     try:
         async with connect_to_apache(session, snapshot) as cluster:
@@ -126,7 +138,11 @@ class _ApacheGroups:
 
 
 class _NodeGroups:
-    """The groups of the broker nodes. Where those cannot be asked, the offsets that any viewer may read are left."""
+    """The groups of the broker nodes.
+
+    If the brokers do not describe a group, its offsets come from the metadata service, where any
+    viewer may read them.
+    """
 
     def __init__(self, session: Session, snapshot: Snapshot, settings: ClientSettings) -> None:
         self._session = session
@@ -137,6 +153,10 @@ class _NodeGroups:
         return await stored_group_ids(self._session.metadata)
 
     async def read(self, ids: Sequence[str], choose: Choice) -> Results[str, MeasuredGroup]:
+        """Asks the brokers for the groups, and the metadata service for those that the brokers fail to describe.
+
+        `choose` selects the partitions whose lag is measured. Each id has its group or an error.
+        """
         found: Results[str, MeasuredGroup]
         try:
             async with connect(self._session, self._settings, self._snapshot) as cluster:
@@ -148,35 +168,44 @@ class _NodeGroups:
             for group_id, result in found.items()
             if not isinstance(result, MeasuredGroup | RemoteResourceNotFoundError)
         }
-        return found | await self._read_stored(refusals, choose) if refusals else found
+        return found | await self._read_from_metadata(refusals, choose) if refusals else found
 
-    async def _read_stored(
+    async def _read_from_metadata(
         self, refusals: Mapping[str, AquiferError], choose: Choice
     ) -> Results[str, MeasuredGroup]:
-        names = {str(topic.topic_id): topic.name for topic in self._snapshot.topics}
-        stored = await in_parallel(
-            group_positions(self._session.metadata, group_id, names) for group_id in refusals
+        """Builds the groups in `refusals` from their offsets in the metadata service.
+
+        `refusals` has the brokers' error by group id. Lag is measured in the partitions that
+        `choose` selects. A group that does not exist gets a not-found error.
+        """
+        topic_names = {str(topic.topic_id): topic.name for topic in self._snapshot.topics}
+        positions_per_group = await in_parallel(
+            group_positions(self._session.metadata, group_id, topic_names) for group_id in refusals
         )
-        groups = list(map(_stored_group, refusals, stored, strict=True))
-        existing = refusals.keys() if all(stored) else set(await self.ids())
-        chosen = set(choose(groups))
-        logs = await self._leaders_logs(chosen)
+        groups = list(map(_group_from_positions, refusals, positions_per_group, strict=True))
+        # A group with offsets exists. For one without, only the list of groups tells.
+        existing_ids = refusals.keys() if all(positions_per_group) else set(await self.ids())
+        measured_partitions = set(choose(groups))
+        logs = await self._describe_leader_logs(measured_partitions)
         return {
             group.group_id: MeasuredGroup(
                 group=group,
                 lags=[
                     _lag(position, logs.get(key))
                     for position in positions
-                    if (key := (position.topic, position.partition)) in chosen
+                    if (key := (position.topic, position.partition)) in measured_partitions
                 ],
                 refusal=refusals[group.group_id],
             )
-            if group.group_id in existing
+            if group.group_id in existing_ids
             else no_such_group(group.group_id)
-            for group, positions in zip(groups, stored, strict=True)
+            for group, positions in zip(groups, positions_per_group, strict=True)
         }
 
-    async def _leaders_logs(self, keys: set[PartitionKey]) -> dict[PartitionKey, LogDescription]:
+    async def _describe_leader_logs(
+        self, keys: set[PartitionKey]
+    ) -> dict[PartitionKey, LogDescription]:
+        """Asks the partitions' leaders to describe their logs, and returns the answers that arrive."""
         names = {name for name, _ in keys}
         queries = (
             (info.leader, LogQuery(topic_id_partition=topic.id_of(info.partition)))
@@ -197,6 +226,7 @@ class _NodeGroups:
 async def _ask_brokers(
     cluster: KafkaCluster, ids: Sequence[str], choose: Choice
 ) -> Results[str, MeasuredGroup]:
+    """Reads groups from the brokers, and measures their lag in the partitions that `choose` selects."""
     cluster.timeout_s = min(cluster.timeout_s, _RETRY_S)
     results = await read_groups(cluster, ids)
     groups = [result for result in results.values() if isinstance(result, Group)]
@@ -209,8 +239,12 @@ async def _ask_brokers(
     }
 
 
-def _stored_group(group_id: str, positions: Sequence[GroupOffset]) -> Group:
-    """The metadata service does not tell a classic group from a consumer group, so their kind is empty."""
+def _group_from_positions(group_id: str, positions: Sequence[GroupOffset]) -> Group:
+    """Builds a group of which only the offsets are known.
+
+    The metadata service does not tell a classic group from a consumer group, so the kind is empty
+    unless it is a share group.
+    """
     return Group(
         group_id=group_id,
         kind=SHARE if any(position.is_share for position in positions) else "",
@@ -221,7 +255,10 @@ def _stored_group(group_id: str, positions: Sequence[GroupOffset]) -> Group:
 
 
 def _lag(position: GroupOffset, log: LogDescription | None) -> PartitionLag:
-    silent = f"no leader reports {position.topic}-{position.partition}; see `aquifer status`"
+    """Returns a group's lag in one partition, or an error in its place if no leader described the `log`."""
+    no_leader_message = (
+        f"no leader reports {position.topic}-{position.partition}; see `aquifer status`"
+    )
     return PartitionLag(
         topic=position.topic,
         partition=position.partition,
@@ -229,5 +266,5 @@ def _lag(position: GroupOffset, log: LogDescription | None) -> PartitionLag:
         log_start_offset=log.log_start_offset if log else None,
         log_end_offset=log.high_watermark if log else None,
         lag=position.lag(log.high_watermark) if log else None,
-        error=None if log else UnavailableError(silent),
+        error=None if log else UnavailableError(no_leader_message),
     )

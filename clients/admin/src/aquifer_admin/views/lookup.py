@@ -43,9 +43,12 @@ async def read_clusters(
     *,
     logs: bool = True,
 ) -> Clusters:
-    """Reads all clusters, unless the caller has the broker nodes' `snapshot`.
+    """Reads the broker nodes' cluster and all Apache Kafka clusters.
 
-    See `read_apache` for the other arguments.
+    Args:
+        topic: limits Apache Kafka's topics to those with this name.
+        snapshot: the broker nodes' metadata, if the caller has already read it.
+        logs: if false, Apache Kafka's offsets and sizes come only from its brokers' reports.
     """
     snapshot = snapshot or await session.metadata.snapshot()
     return Clusters(session, snapshot, await read_apache(session, snapshot, topic, logs=logs))

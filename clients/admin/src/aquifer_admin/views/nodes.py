@@ -46,7 +46,10 @@ class NodeView:
         return await read_broker_loads(self._session, self.snapshot)
 
     async def tiering_states(self, topic: str = "") -> list[ManagedPartition]:
-        """A deployment without broker nodes need not run a manager."""
+        """Returns the managers' state of the partitions of one topic, or of all.
+
+        A deployment without broker nodes need not run a manager. The list is empty if it runs none.
+        """
         probes = map(_is_serving, self._session.managers)
         if has_broker_nodes(self.snapshot) or any(await in_parallel(probes)):
             return await read_partitions(self._session, topic)
@@ -59,7 +62,7 @@ class NodeView:
     async def explain(
         self, where: TopicIdPartition, offset: int | None, segment_id: str | None = None
     ) -> list[Explanation]:
-        """The partition's manager answers, after a trial read."""
+        """Asks the partition's manager to explain an offset or a segment, which includes a trial read."""
         manager = await manager_for(self._session, where)
         response = await manager.explain(
             topic_id_partition=tip_to_pb(where), offset=offset, segment_id=segment_id

@@ -23,7 +23,14 @@ class PluginCounts:
 async def count_by_plugin(
     session: Session, name: str | None
 ) -> tuple[list[PluginCounts], Sequence[str]]:
-    """Returns the counts of all topics or those with a name, and sentences about what they may lack."""
+    """Counts the segments of all Apache Kafka topics, or of those called `name`.
+
+    The counts come from the metadata service. If Kafka keeps a topic's segment metadata itself,
+    only Aquifer's segments are counted, by listing the store.
+
+    Returns:
+        The counts in order of topic name, and sentences that tell the user what they may lack.
+    """
     counts = {
         row.topic_id: PluginCounts(
             topic=row.name,
@@ -37,22 +44,24 @@ async def count_by_plugin(
     }
     clusters = await read_clusters(session, name, logs=False)
     notices = [*clusters.apache.failure_notices, *clusters.unconfirmed_notices]
-    unknown = [topic for topic in clusters.apache.topics if topic.why_segments_unknown]
-    for topic in unknown:
-        stored = await stored_segments_of(session, topic.name)
+    topics_without_metadata = [
+        topic for topic in clusters.apache.topics if topic.why_segments_unknown
+    ]
+    for topic in topics_without_metadata:
+        in_store = await stored_segments_of(session, topic.name)
         counts[topic.topic_id] = PluginCounts(
             topic=topic.name,
             topic_id=topic.topic_id,
             cluster_id=topic.cluster_id,
             aquifer_segments=sum(
-                own.topic_id_partition.topic_id == topic.info.topic_id for own in stored
+                segment.topic_id_partition.topic_id == topic.info.topic_id for segment in in_store
             ),
             other_plugin_segments=None,
         )
-    if unknown:
+    if topics_without_metadata:
         notices.append(
             "The segments of other plugins are unknown, because "
-            f"{unknown[0].why_segments_unknown}. Aquifer's are counted in its store."
+            f"{topics_without_metadata[0].why_segments_unknown}. Aquifer's are counted in its store."
         )
     elif not clusters.apache.clusters:
         notices.append(

@@ -40,7 +40,10 @@ class SegmentSources:
         return [*found, *self.doubts]
 
     def knows_state(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Whether a listed segment's state comes from metadata. That of a manifest means nothing."""
+        """Whether a listed segment's state comes from the metadata service.
+
+        The state of a segment that was read from its manifest in the store means nothing.
+        """
         return str(segment.topic_id_partition.topic_id) not in self.unknown
 
     def require_history(self) -> None:
@@ -51,27 +54,45 @@ class SegmentSources:
     async def segments(
         self, session: Session, at_ms: int | None = None
     ) -> list[RemoteLogSegmentMetadata]:
-        """Lists the segments in any state, now or at a past time."""
+        """Lists the segments in any state, now or at the past time `at_ms`.
+
+        Partitions whose segments the metadata service does not keep are listed from the store,
+        which has no history.
+        """
         if at_ms is not None:
             self.require_history()
-        known = [where for where in self.partitions if str(where.topic_id) not in self.unknown]
-        listings = await in_parallel(session.metadata.segments(where, at_ms) for where in known)
+        in_metadata = [
+            where for where in self.partitions if str(where.topic_id) not in self.unknown
+        ]
+        listings = await in_parallel(
+            session.metadata.segments(where, at_ms) for where in in_metadata
+        )
         found = [segment for listing in listings for segment in listing]
-        if rest := set(self.partitions) - set(known):
+        if only_in_store := set(self.partitions) - set(in_metadata):
             stored = await stored_segments_of(session, self.name)
-            found += [segment for segment in stored if segment.topic_id_partition in rest]
+            found += [segment for segment in stored if segment.topic_id_partition in only_in_store]
         return found
 
     async def finished(self, session: Session) -> list[RemoteLogSegmentMetadata]:
-        """Lists the segments whose copy is complete. A manifest is written last, so it shows that too."""
+        """Lists the segments whose copy is complete.
+
+        A segment that was listed from the store is complete, because its manifest is written last.
+        """
         listed = await self.segments(session)
-        return [own for own in listed if own.state == FINISHED or not self.knows_state(own)]
+        return [
+            segment
+            for segment in listed
+            if segment.state == FINISHED or not self.knows_state(segment)
+        ]
 
 
 async def find_sources(
     session: Session, name: str, partition: int | None, topic_id: str | None = None
 ) -> SegmentSources:
-    """Finds the matching partitions of every topic with a name.
+    """Finds the matching partitions of every topic called `name`, and where their segments are listed.
+
+    The metadata service lists a topic's segments, unless the result's `unknown` gives a reason why
+    it cannot.
 
     Raises:
         RemoteResourceNotFoundError: nothing matches.
@@ -83,26 +104,29 @@ async def find_sources(
         for topic in view.snapshot.topics
         if topic.name == name
     ]
-    reasons = {str(topic.topic_id): view.why_segments_unknown(topic) for topic, view in topics}
-    elsewhere = [
+    why_unknown = {str(topic.topic_id): view.why_segments_unknown(topic) for topic, view in topics}
+    not_in_metadata = [
         where
         for topic, _ in topics
-        if reasons[str(topic.topic_id)]
+        if why_unknown[str(topic.topic_id)]
         for where in partitions_of(topic)
     ]
-    partitions = await locate_partitions(session, name, partition, topic_id, also=elsewhere)
-    ids = sorted({str(where.topic_id) for where in partitions})
-    if unseen := set(ids) - reasons.keys():
-        unseen -= {str(where.topic_id) for where in await session.metadata.remote_partitions(name)}
+    partitions = await locate_partitions(session, name, partition, topic_id, also=not_in_metadata)
+    topic_ids = sorted({str(where.topic_id) for where in partitions})
+    # No cluster lists these topics, but the metadata service may still have their segments.
+    if unlisted_ids := set(topic_ids) - why_unknown.keys():
+        unlisted_ids -= {
+            str(where.topic_id) for where in await session.metadata.remote_partitions(name)
+        }
         text = (
             f"the metadata service has no record of topic {name}, as when Apache Kafka keeps the "
             "segment metadata itself"
         )
-        reasons |= dict.fromkeys(unseen, text)
+        why_unknown |= dict.fromkeys(unlisted_ids, text)
     return SegmentSources(
         name=name,
         partitions=partitions,
-        unknown={key: reason for key in ids if (reason := reasons.get(key))},
+        unknown={key: reason for key in topic_ids if (reason := why_unknown.get(key))},
         doubts=[*clusters.apache.failure_notices, *clusters.unconfirmed_notices],
     )
 
@@ -110,7 +134,10 @@ async def find_sources(
 async def find_segments(
     session: Session, segment_ids: Sequence[str], name: str | None, partition: int | None
 ) -> tuple[list[RemoteLogSegmentMetadata], SegmentSources]:
-    """Finds segments by id. Without a topic's name, only the metadata service is searched.
+    """Finds segments by id, and returns them with the sources that were searched.
+
+    Without a topic's name, only the metadata service is searched. With a name, the store is listed
+    too if the service does not keep that topic's segments.
 
     Raises:
         RemoteResourceNotFoundError: a segment was not found.

@@ -1,4 +1,7 @@
-"""The WAL files of coordinated topics by epoch, and what keeps each epoch."""
+"""The WAL files of coordinated topics by WAL epoch, and what prevents each epoch's deletion.
+
+A partition *keeps*, or pins, all files of the epochs that it still needs.
+"""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
@@ -23,7 +26,7 @@ class Epoch:
     """The stored files of one WAL epoch, and the partitions that keep them all.
 
     Attributes:
-        unpinned_reason: What it waits for once no partition keeps it.
+        unpinned_reason: What the epoch's deletion waits for once no partition keeps it.
     """
 
     number: int
@@ -55,7 +58,10 @@ class CoordinatedWal:
 
 
 async def read_coordinated_wal(session: Session) -> CoordinatedWal:
-    """Lists the store, unless the cluster has never had a coordinated topic."""
+    """Groups the WAL files in the store by epoch, and finds the partitions that pin each epoch.
+
+    The store is not listed if the cluster has never had a coordinated topic.
+    """
     shards = await session.metadata.shards()
     if not shards.shards:
         return CoordinatedWal()
@@ -64,20 +70,21 @@ async def read_coordinated_wal(session: Session) -> CoordinatedWal:
         if (number := file.id.epoch) not in epochs:
             epochs[number] = Epoch(number=number, unpinned_reason=_unpinned_reason(shards, number))
         epochs[number].files.append(file)
-    numbers = list(epochs)
+    sorted_numbers = list(epochs)
     pins = []
     for pin in await read_pins(session):
-        kept = {
+        # A pin names inclusive spans of epochs, of which only some may have files.
+        pinned_numbers = {
             number
-            for used in pin.epochs
-            for number in numbers[
-                bisect_left(numbers, used.first) : bisect_right(numbers, used.last)
+            for span in pin.epochs
+            for number in sorted_numbers[
+                bisect_left(sorted_numbers, span.first) : bisect_right(sorted_numbers, span.last)
             ]
         }
         where = pin.topic_id_partition
-        for number in kept:
+        for number in pinned_numbers:
             epochs[number].pinned_by.append(f"{where.topic or where.topic_id}-{where.partition}")
-        pins.append(pin_from_pb(pin, sum(len(epochs[number].files) for number in kept)))
+        pins.append(pin_from_pb(pin, sum(len(epochs[number].files) for number in pinned_numbers)))
     return CoordinatedWal(epochs=list(epochs.values()), pins=pins)
 
 
@@ -89,6 +96,11 @@ async def _stored_files(session: Session, cluster_id: str) -> list[WalFile]:
 
 
 def _unpinned_reason(shards: Shards, wal_epoch: int) -> str:
+    """Returns why an epoch that no partition pins is still stored.
+
+    It is deletable once every shard's floor has reached it, which takes a coordinator for each
+    shard.
+    """
     behind = [shard for shard in shards.shards if shard.floor < wal_epoch]
     if not behind:
         return DELETABLE

@@ -25,7 +25,10 @@ class DamagedFile:
 
 
 async def recorded_files(session: Session, limit: int = 0) -> list[WalFile]:
-    """The catalog's files, oldest first, with the partitions that pin them. Limit 0: all."""
+    """Lists the WAL files that the metadata service records, oldest first, with the partitions that pin them.
+
+    A `limit` of 0 means all files.
+    """
     files = []
     async with aclosing(session.metadata.wal_files(with_pins=True)) as listed:
         async for file in listed:
@@ -43,17 +46,24 @@ async def scrub_wal(
     shallow: bool,
     referenced: Mapping[WalFileId, set[TopicIdPartition]],
 ) -> list[DamagedFile]:
-    """Finds missing and corrupt files among those that the partitions need according to metadata,
-    and the `referenced` ones.
+    """Returns the missing and corrupt WAL files, once for each partition that needs them.
+
+    It checks the files that `partitions` need according to the metadata service, and those in
+    `referenced`.
+
+    Args:
+        coordinated: whether the partitions are coordinated, and not leader-based.
+        shallow: whether to skip the verification of the files' contents.
+        referenced: more files to check, each with the partitions that refer to it.
     """
     cluster_id = (await session.metadata.describe_wal()).cluster_id
     namespace = wal_namespace(cluster_id) if coordinated else cluster_id
-    files_of = needed_files if coordinated else _pinned_files
-    found: dict[tuple[WalFileId, TopicIdPartition], str] = {}
-    listed = await files_of(session, partitions)
+    list_needed_files = needed_files if coordinated else _pinned_files
+    problems: dict[tuple[WalFileId, TopicIdPartition], str] = {}
+    needed_at_start = await list_needed_files(session, partitions)
 
     async def check(file: WalFileId) -> None:
-        users = listed.get(file, set()) | referenced.get(file, set())
+        needed_by = needed_at_start.get(file, set()) | referenced.get(file, set())
         problem, intact = "corrupt", set()
         try:
             response = await session.storage.describe_wal_file(
@@ -62,19 +72,19 @@ async def scrub_wal(
         except RemoteResourceNotFoundError:
             problem = "missing"
         except CorruptDataError:
-            pass
+            pass  # No partition is intact, so the file counts as corrupt for all.
         else:
             intact = set(map(tip_from_pb, response.partitions))
             intact -= set(map(tip_from_pb, response.corrupt))
-        found.update({(file, partition): problem for partition in users - intact})
+        problems.update({(file, partition): problem for partition in needed_by - intact})
 
-    await in_parallel(map(check, listed.keys() | referenced.keys()))
+    await in_parallel(map(check, needed_at_start.keys() | referenced.keys()))
     # Listed again, because a file may have been released and deleted since.
-    needed = await files_of(session, partitions) if found else {}
+    still_needed = await list_needed_files(session, partitions) if problems else {}
     return [
         DamagedFile(partition=partition.partition, file=str(file), problem=problem)
-        for (file, partition), problem in sorted(found.items())
-        if partition in needed.get(file, ()) or partition in referenced.get(file, ())
+        for (file, partition), problem in sorted(problems.items())
+        if partition in still_needed.get(file, ()) or partition in referenced.get(file, ())
     ]
 
 

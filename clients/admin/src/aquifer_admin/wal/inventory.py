@@ -1,4 +1,8 @@
-"""The WAL files of leader-based and coordinated topics in one listing."""
+"""The WAL files of leader-based and coordinated topics in one listing.
+
+The *catalog* is the metadata service's record of the leader-based topics' files. The files of
+coordinated topics are listed from the store.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -48,7 +52,10 @@ class Inventory:
 
 
 async def read_inventory(session: Session, limit: int) -> Inventory:
-    """Lists the oldest `limit` files, or all for 0. The summary covers all in any case."""
+    """Returns the oldest `limit` WAL files of both kinds of topic, with a summary of all files.
+
+    A `limit` of 0 means all files.
+    """
     catalog = await session.metadata.describe_wal()
     coordinated = await read_coordinated_wal(session)
     pins = [*await leader_pins(session), *coordinated.pins]
@@ -64,12 +71,17 @@ async def read_inventory(session: Session, limit: int) -> Inventory:
         floor=catalog.floor,
         suspended=catalog.suspended,
     )
-    recorded = (
+    leader_based_files = (
         (file, "leader", [f"{where.topic}-{where.partition}" for where in file.partitions])
         for file in await recorded_files(session, limit)
     )
-    listed = ((file, "coordinator", epoch.pinned_by) for epoch in epochs for file in epoch.files)
-    oldest = islice(merge(recorded, listed, key=lambda pair: pair[0].id.epoch), limit or None)
+    coordinated_files = (
+        (file, "coordinator", epoch.pinned_by) for epoch in epochs for file in epoch.files
+    )
+    oldest = islice(
+        merge(leader_based_files, coordinated_files, key=lambda pair: pair[0].id.epoch),
+        limit or None,
+    )
     files = [
         ListedFile(
             file=str(file.id),

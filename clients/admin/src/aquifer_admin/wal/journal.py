@@ -15,7 +15,7 @@ LISTING_TIMEOUT_S: Final = 600.0
 async def needed_files(
     session: Session, partitions: Collection[TopicIdPartition]
 ) -> dict[WalFileId, set[TopicIdPartition]]:
-    """The files that hold the untiered records of partitions."""
+    """Maps each WAL file with untiered records of `partitions` to the partitions that need it."""
     listing = session.metadata.list_journal_files.within(LISTING_TIMEOUT_S)
     wanted = {(partition.topic_id, partition.partition): partition for partition in partitions}
     files: defaultdict[str, set[TopicIdPartition]] = defaultdict(set)

@@ -10,25 +10,30 @@ from aquifer_admin.services.peer import Role
 
 
 def findings(services: Sequence[ServiceState], health: Health | None) -> list[Finding]:
-    """Merges the findings about the cluster's `services` into those of `health`, which is older
-    because an outage delays it.
+    """Returns the overview's findings, errors first.
 
-    A check that failed because its service is down, or unused, is left out.
+    It merges findings about `services`, the latest probes, into those of `health`. `health` is
+    older, because an outage delays it, so its own probes' results are dropped. A check that failed
+    because its service is down, or unused, is left out too.
     """
     if health is None:
         return errors_first(list(service_findings(services)))
-    serving = {service.role for service in services} - {
+    fully_serving_roles = {service.role for service in services} - {
         service.role for service in services if not service.is_serving
     }
-    explained = {
-        (FindingCode.CHECK_FAILED.value, role.value) for role in Role if role not in serving
+    expected_failures = {
+        (FindingCode.CHECK_FAILED.value, role.value)
+        for role in Role
+        if role not in fully_serving_roles
     }
-    others = (
+    other_findings = (
         finding
         for finding in health.findings
         if finding.code != FindingCode.SERVICE_DOWN
-        and (finding.code, finding.subject) not in explained
+        and (finding.code, finding.subject) not in expected_failures
     )
-    reported = health.roster.findings
-    unprobed = (finding for finding in reported if finding.code == FindingCode.SERVICE_DOWN)
-    return errors_first([*service_findings(services), *unprobed, *others])
+    roster_findings = health.roster.findings
+    down_in_roster = (
+        finding for finding in roster_findings if finding.code == FindingCode.SERVICE_DOWN
+    )
+    return errors_first([*service_findings(services), *down_in_roster, *other_findings])

@@ -46,7 +46,12 @@ class Bar:
 
 
 def bar_of(partition: PartitionExtents, positions: Sequence[GroupOffset]) -> Bar:
-    """Whatever lies outside the log, such as an expired segment or position, is drawn at its edge."""
+    """Lays out a partition's bar: where its offsets are stored, and how far each group has read.
+
+    The bar is cut into stretches wherever the range of offsets in the bucket, the WAL or on disk
+    begins or ends. Whatever lies outside the log, such as an expired segment or position, is drawn
+    at the log's edge.
+    """
     start, end = partition.start_offset, max(partition.start_offset, partition.end_offset)
 
     def within(offset: int) -> int:
@@ -55,14 +60,14 @@ def bar_of(partition: PartitionExtents, positions: Sequence[GroupOffset]) -> Bar
     def percent(offset: int) -> float:
         return 100 * (within(offset) - start) / (end - start) if end > start else 100
 
-    known: dict[str, Extent | None] = {
+    extents_by_place: dict[str, Extent | None] = {
         "bucket": partition.bucket,
         "wal": partition.wal,
         "disk": partition.disk,
     }
     ranges = {
         place: (within(extent.start_offset), within(extent.next_offset))
-        for place, extent in known.items()
+        for place, extent in extents_by_place.items()
         # A diskless log has offsets on a broker even when no byte of it is there.
         if extent and extent.next_offset > extent.start_offset and extent.size_bytes != 0
     }

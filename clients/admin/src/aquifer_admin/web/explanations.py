@@ -10,7 +10,12 @@ from aquifer_admin.segments.explanations import Explanation, as_diskless
 def shown_explanations(
     rows: Sequence[Explanation], kind: Kind, *, has_outage: bool
 ) -> list[Explanation]:
-    """Rewords the findings that would mislead. A trial read can be served from a cache while the store is down."""
+    """Returns `rows` with the findings reworded that would mislead on the page.
+
+    An offset is not called readable during an outage, because the trial read behind that finding
+    may have come from a cache. For a diskless topic, no finding says that records are still on
+    local disks.
+    """
 
     def shown(row: Explanation) -> Explanation:
         if row.finding == "readable" and has_outage:

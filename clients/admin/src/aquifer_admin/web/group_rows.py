@@ -1,4 +1,9 @@
-"""What the pages show of groups. The work for one page is bounded, however many groups and partitions there are."""
+"""What the console's pages show of groups.
+
+The work for one page is bounded, however many groups and partitions there are: lag is measured in
+at most `CONSOLE_LAG_PARTITIONS.most` partitions. A group whose partitions were not all measured is
+*too large*, and has no total lag.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -27,7 +32,7 @@ class GroupRow:
     Attributes:
         topics: the first few of `topic_count`.
         is_too_large: it has too many partitions for their lag to be summed.
-        refusal: as in `MeasuredGroup`.
+        refusal: why the brokers did not describe it, if its offsets come from the metadata service.
         error: why the group or its lag cannot be read.
     """
 
@@ -46,7 +51,10 @@ class GroupRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionRow:
-    """A group's place in a partition, and the members that hold it. Only a share group has several."""
+    """A group's offset and lag in a partition, and the members that are assigned the partition.
+
+    Only a share group has several such members.
+    """
 
     place: PartitionLag
     holders: Sequence[Member]
@@ -62,7 +70,10 @@ class GroupDetail:
 
 
 async def read_rows(groups: Groups, ids: Sequence[str]) -> list[GroupRow]:
-    """Reads the groups of one page of the list. One that was deleted since it was listed is left out."""
+    """Returns a row for each group on one page of the list.
+
+    A group that was deleted since it was listed is left out.
+    """
     results = await groups.read(ids, _of_smallest_groups) if ids else {}
     return [
         _row(result, result.group.partitions)
@@ -74,7 +85,10 @@ async def read_rows(groups: Groups, ids: Sequence[str]) -> list[GroupRow]:
 
 
 async def read_detail(groups: Groups, group_id: str, search: str, number: int) -> GroupDetail:
-    """Reads a group, with a page of its partitions in the topics that have `search` in their names.
+    """Reads a group, with page `number` of its partitions in the topics whose names contain `search`.
+
+    The partitions furthest behind come first. If too many match to measure them all, they stay
+    unsorted, and lag is measured only for the page.
 
     Raises:
         RemoteResourceNotFoundError: there is no such group.
@@ -92,15 +106,15 @@ async def read_detail(groups: Groups, group_id: str, search: str, number: int) -
     measured = whole(await groups.read([group_id], choose))[group_id]
     keys = matching(measured.group)
     summary = _row(measured, keys)
-    places = {(place.topic, place.partition): place for place in measured.lags}
+    lags = {(lag.topic, lag.partition): lag for lag in measured.lags}
     if not summary.is_too_large:
-        keys.sort(key=lambda key: -(places[key].lag or 0))
+        keys.sort(key=lambda key: -(lags[key].lag or 0))
     page = numbered_page(keys, _PARTITIONS_PER_PAGE, number)
     shown, holders = set(page.rows), defaultdict(list)
     for member in measured.group.members or ():
         for key in shown.intersection(member.partitions):
             holders[key].append(member)
-    rows = [PartitionRow(place=places[key], holders=holders[key]) for key in page.rows]
+    rows = [PartitionRow(place=lags[key], holders=holders[key]) for key in page.rows]
     return GroupDetail(summary=summary, members=measured.group.members, partitions=page.of(rows))
 
 
@@ -114,6 +128,8 @@ def assignment_text(partitions: Iterable[PartitionKey]) -> str:
 
 
 def _ranges(numbers: Sequence[int]) -> str:
+    """Formats ascending numbers as ranges, such as `0-3, 7`, and ends with `...` if there are too many."""
+    # Consecutive numbers have the same difference from their index.
     runs = groupby(enumerate(numbers), lambda indexed: indexed[1] - indexed[0])
     texts = []
     for _, run in islice(runs, _MAX_NAMED_RANGES + 1):
@@ -123,7 +139,7 @@ def _ranges(numbers: Sequence[int]) -> str:
 
 
 def _of_smallest_groups(groups: Sequence[Group]) -> set[PartitionKey]:
-    """Chooses the partitions of as many whole groups as the limit allows."""
+    """Chooses the partitions to measure: those of as many whole groups as the limit allows, smallest first."""
     chosen: set[PartitionKey] = set()
     for keys in sorted((group.partitions for group in groups), key=len):
         if len(joined := chosen.union(keys)) <= CONSOLE_LAG_PARTITIONS.most:
@@ -132,6 +148,7 @@ def _of_smallest_groups(groups: Sequence[Group]) -> set[PartitionKey]:
 
 
 def _row(measured: MeasuredGroup, keys: Sequence[PartitionKey]) -> GroupRow:
+    """Summarizes a group over the partitions `keys`. It has a total lag only if all of them were measured."""
     group, topics = measured.group, list(dict.fromkeys(name for name, _ in keys))
     row = GroupRow(
         group_id=group.group_id,
@@ -142,7 +159,7 @@ def _row(measured: MeasuredGroup, keys: Sequence[PartitionKey]) -> GroupRow:
         topics=topics[:_MAX_NAMED_TOPICS],
         topic_count=len(topics),
         refusal=measured.refusal,
-        error=next((place.error for place in measured.lags if place.error), None),
+        error=next((lag.error for lag in measured.lags if lag.error), None),
     )
     if len(measured.lags) < len(keys):
         return replace(row, is_too_large=True)

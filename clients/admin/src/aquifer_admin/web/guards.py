@@ -42,13 +42,17 @@ async def check_host(request: web.Request, handler: Handler) -> web.StreamRespon
 
 
 def is_allowed_host(header: str, settings: ConsoleSettings) -> bool:
-    """Ports are not compared, because tunnels and containers change them."""
+    """Whether a Host header names this console.
+
+    Ports are not compared, because tunnels and containers change them.
+    """
     asked = parse_authority(header)
     if asked is None:
         return False
     if is_loopback(asked.host) or asked.host in (settings.listen.host, *settings.allowed_hosts):
         return True
-    # Rebinding needs a name, and a listener on every interface has addresses that it cannot know.
+    # A console that listens on every interface cannot know its addresses, so it accepts any IP
+    # address. That is safe, because DNS rebinding needs a host name.
     listening = settings.listen.ip
     return asked.ip is not None and listening is not None and listening.is_unspecified
 
@@ -78,7 +82,10 @@ async def show_errors(request: web.Request, handler: Handler) -> web.StreamRespo
 
 
 async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
-    """Pages are never stored; static files are revalidated, so that an upgrade shows."""
+    """Adds the security and cache headers.
+
+    Pages are never cached. Static files are revalidated, so that an upgrade shows.
+    """
     response.headers.update(_HEADERS)
     is_static = request.path.startswith("/static/")
     response.headers["Cache-Control"] = "no-cache" if is_static else "no-store"

@@ -1,4 +1,8 @@
-"""The last hour of the cluster's traffic, from what the brokers remember."""
+"""The last hour of the cluster's traffic, from what the brokers remember.
+
+Each broker counts its traffic in *periods* of a fixed length, which start at multiples of that
+length. A *point* has the rates of all brokers together in one period.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -26,18 +30,20 @@ class Point(NamedTuple):
 class TrafficHistory:
     """Adds up the brokers' periods.
 
-    It also remembers them, so that those of a broker that has stopped stay. Calls must not overlap.
+    It also remembers them, so that a broker's past traffic stays after the broker stops. Calls must
+    not overlap.
     """
 
     def __init__(self) -> None:
-        # By start, and then by the broker's id and its own start.
+        # By the period's start, and then by the broker's id and the time when it began to count.
         self._periods: defaultdict[int, dict[tuple[int, int], TrafficPeriod]] = defaultdict(dict)
+        # The earliest time at which any broker began to count.
         self._since_ms: int | None = None
 
     def add(self, brokers: Mapping[int, RecentTraffic], now_ms: int) -> list[Point]:
-        """Takes a reading, and returns the points of the last hour, oldest first.
+        """Remembers the periods that `brokers` report, and returns the points of the last hour, oldest first.
 
-        There are none if no broker has reported.
+        Older periods are forgotten. There are no points if no broker has reported.
         """
         if not (period_ms := max((traffic.period_ms for traffic in brokers.values()), default=0)):
             return []
@@ -47,20 +53,24 @@ class TrafficHistory:
                 # A copy, because a part of a message keeps the whole in memory.
                 kept = self._periods[period.start_ms][broker_id, traffic.since_ms] = TrafficPeriod()
                 kept.CopyFrom(period)
-        since_ms = max(self._since_ms or now_ms, now_ms - HOUR_MS)
-        starts = range(since_ms - since_ms % period_ms, now_ms - _SHORTEST_MS, period_ms)
-        for start_ms in self._periods.keys() - set(starts):
+        shown_from_ms = max(self._since_ms or now_ms, now_ms - HOUR_MS)
+        period_starts = range(
+            shown_from_ms - shown_from_ms % period_ms, now_ms - _SHORTEST_MS, period_ms
+        )
+        for start_ms in self._periods.keys() - set(period_starts):
             del self._periods[start_ms]
+        # The first and the last point cover only the part of their period that was counted.
         return [
             _point(
                 list(self._periods[start_ms].values()),
                 range(max(start_ms, self._since_ms or 0), min(start_ms + period_ms, now_ms)),
             )
-            for start_ms in starts
+            for start_ms in period_starts
         ]
 
 
 def _point(periods: Sequence[TrafficPeriod], time_ms: range) -> Point:
+    """Adds up the brokers' counts for one period, and returns them as rates over the span `time_ms`."""
     seconds = max(len(time_ms), _SHORTEST_MS) / 1000
     median_ms, p99_ms = _quantiles_ms((period.acknowledgements for period in periods), (0.5, 0.99))
     return Point(
@@ -76,17 +86,21 @@ def _point(periods: Sequence[TrafficPeriod], time_ms: range) -> Point:
 def _quantiles_ms(
     histograms: Iterable[Mapping[int, int]], shares: Sequence[float]
 ) -> list[float | None]:
+    """Merges histograms, and returns the quantile for each of `shares`, such as 0.5 for the median.
+
+    A histogram maps a duration in microseconds to a count. The quantiles are None if all are empty.
+    """
     counts: Counter[int] = Counter()
     for histogram in histograms:
         counts.update(histogram)
     durations_us = sorted(counts)
-    reached = list(accumulate(map(counts.__getitem__, durations_us)))
+    cumulative_counts = list(accumulate(map(counts.__getitem__, durations_us)))
     return [
         next(
             (
                 duration_us / 1000
-                for duration_us, count in zip(durations_us, reached, strict=True)
-                if count >= share * reached[-1]
+                for duration_us, count in zip(durations_us, cumulative_counts, strict=True)
+                if count >= share * cumulative_counts[-1]
             ),
             None,
         )

@@ -10,7 +10,13 @@ from aquifer_core.errors import InvalidRequestError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page[T]:
-    """Part of a list. `number` and `first` count from 1."""
+    """Part of a list.
+
+    Attributes:
+        parameter: the URL's query parameter that holds the page number.
+        number: the page's number, counted from 1.
+        first: the position of its first row in the whole list, counted from 1.
+    """
 
     rows: Sequence[T]
     parameter: str
@@ -32,7 +38,10 @@ def page_of[T](
     *,
     showing: int = 0,
 ) -> Page[T]:
-    """The page that the URL asks for, or else the one with the row at index `showing`. Past the end, the last."""
+    """Returns the page whose number is in the URL's `parameter`, or else the one with the row at index `showing`.
+
+    A number past the end gives the last page.
+    """
     asked = request.query.get(parameter)
     number = showing // size + 1 if asked is None else whole_number(asked, "page")
     return numbered_page(rows, size, number, parameter)
@@ -40,7 +49,7 @@ def page_of[T](
 
 def numbered_page[T](rows: Sequence[T], size: int, number: int, parameter: str = "page") -> Page[T]:
     """The page with a number, or the nearest one that exists."""
-    last_number = max(1, -(-len(rows) // size))
+    last_number = max(1, -(-len(rows) // size))  # The division rounds up.
     number = min(max(1, number), last_number)
     start = (number - 1) * size
     return Page(

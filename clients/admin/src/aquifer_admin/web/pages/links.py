@@ -1,4 +1,4 @@
-"""The page of the links."""
+"""The page of the links, which copy another cluster's topics."""
 
 from typing import Final
 
@@ -13,6 +13,7 @@ routes: Final = web.RouteTableDef()
 
 @routes.get("/links")
 async def _links(request: web.Request) -> web.Response:
+    """Renders the links, each with its own page of topics. A read replica shows its one page instead."""
     queries = request.app[SITE].queries
     if replica := await queries.read_replica():
         return await replica_page(request, replica)

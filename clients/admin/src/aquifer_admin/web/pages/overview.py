@@ -1,4 +1,7 @@
-"""The overview, and the list of topics."""
+"""The overview, and the list of topics.
+
+A query returns a `Reading`, whose `value` is None while it is pending or if it has failed.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -21,28 +24,39 @@ routes: Final = web.RouteTableDef()
 
 
 async def read(queries: Queries) -> dict[str, Any]:
-    """The values of the overview."""
+    """Runs the overview's queries, and returns the values for its template.
+
+    Only the services that the deployment needs give findings. A read replica needs only the
+    metadata service, and Apache Kafka without broker nodes needs no manager.
+    """
     services, health, brokers, wal, usage = await asyncio.gather(
         queries.services(), queries.health(), queries.brokers(), queries.wal(), queries.usage()
     )
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
-    clusters = usage.value.extents.clusters.of_kafka if usage.value else ()
-    needed = services.value or []
+    kafka_clusters = usage.value.extents.clusters.of_kafka if usage.value else ()
+    checked_services = services.value or []
     if services.value and await queries.read_replica():
-        needed = [service for service in services.value if service.role is Role.METADATA]
-        services = replace(services, value=needed)
+        checked_services = [service for service in services.value if service.role is Role.METADATA]
+        services = replace(services, value=checked_services)
     elif services.value and has_no_nodes:
-        needed = without_nodes(services.value)
-        shown = [row for row in needed if not clusters or row.state is not State.NOT_NEEDED]
+        checked_services = without_nodes(services.value)
+        shown = [
+            row
+            for row in checked_services
+            if not kafka_clusters or row.state is not State.NOT_NEEDED
+        ]
         services = replace(services, value=shown)
-    with_brokers = (view for view in clusters if view.snapshot.brokers)
-    of_kafka = {view.kafka_cluster_id: await view.broker_loads() for view in with_brokers}
-    loads = brokers.value.loads if brokers.value else ()
+    with_brokers = (view for view in kafka_clusters if view.snapshot.brokers)
+    kafka_loads = {view.kafka_cluster_id: await view.broker_loads() for view in with_brokers}
+    node_loads = brokers.value.loads if brokers.value else ()
     return {
-        "zones": _by_zone(loads),
-        "kafka_zones": {key: _by_zone(own_loads) for key, own_loads in of_kafka.items()},
+        "zones": _by_zone(node_loads),
+        "kafka_zones": {
+            cluster_id: _by_zone(cluster_loads) for cluster_id, cluster_loads in kafka_loads.items()
+        },
         "max_partitions": max(
-            (load.replicas + load.homes for load in chain(loads, *of_kafka.values())), default=0
+            (load.replicas + load.homes for load in chain(node_loads, *kafka_loads.values())),
+            default=0,
         ),
         "services": services,
         "health": health,
@@ -53,7 +67,7 @@ async def read(queries: Queries) -> dict[str, Any]:
         "is_measuring": traffic is not None and traffic.is_pending,
         "plots": usage.current.value.plots if usage.current.value else None,
         "has_no_nodes": has_no_nodes,
-        "findings": findings(needed, health.value),
+        "findings": findings(checked_services, health.value),
     }
 
 
@@ -71,6 +85,7 @@ async def _overview(request: web.Request) -> web.Response:
 
 @routes.get("/topics")
 async def _topics(request: web.Request) -> web.Response:
+    """Renders one page of the topics that match the search, ordered by name, cost or traffic."""
     if replica := await request.app[SITE].queries.read_replica():
         return await replica_page(request, replica)
     usage = await request.app[SITE].queries.usage()
@@ -78,7 +93,7 @@ async def _topics(request: web.Request) -> web.Response:
     topics, wanted = usage.value.costs.topics if usage.value else (), search.casefold()
     found = [topic for topic in topics if wanted in topic.extents.name.casefold()]
     order, traffic = request.query.get("order"), current_traffic(usage)
-    if order != "cost":
+    if order != "cost":  # The topics arrive in order of cost.
         found.sort(key=lambda topic: topic.extents.name)
     if order == "traffic" and traffic:
         written = {key: rate.bytes_per_s for key, rate in traffic.topics.items()}

@@ -12,10 +12,15 @@ from aquifer_admin.web.site import SITE, render
 
 
 async def replica_page(request: web.Request, replica: ReadReplicaState) -> web.Response:
-    """Stands in for the overview, the list of topics and each topic."""
+    """Renders the page that a read replica shows instead of the overview, the list of topics or a topic.
+
+    If the URL names a topic, only that topic is listed.
+    """
     queries = request.app[SITE].queries
     services, health = await asyncio.gather(queries.services(), queries.health())
-    own = [service for service in services.value or () if service.role is Role.METADATA]
+    metadata_services = [
+        service for service in services.value or () if service.role is Role.METADATA
+    ]
     name = request.match_info.get("name")
     return render(
         request,
@@ -23,5 +28,5 @@ async def replica_page(request: web.Request, replica: ReadReplicaState) -> web.R
         replica=replica,
         page=page_of(request, [topic for topic in replica.topics if name in (None, topic.topic)]),
         health=health,
-        findings=findings(own, health.value),
+        findings=findings(metadata_services, health.value),
     )

@@ -18,6 +18,7 @@ _LISTED: Final = 100
 
 @routes.get("/traces")
 async def _recent(request: web.Request) -> web.Response:
+    """Renders the recent traces, filtered by the URL's topic, activity and `failed` flag."""
     collector, found = request.app[SITE].collector, None
     topic, activity = request.query.get("topic", "").strip(), request.query.get("activity", "")
     if activity and activity not in list(Activity):
@@ -30,13 +31,15 @@ async def _recent(request: web.Request) -> web.Response:
             limit=_LISTED,
         )
         if not activity:
-            # The services' calls among themselves are the most frequent, and the least asked for.
+            # Successful calls among the services (`OTHER`) go last, because they are the most
+            # frequent and the least asked for.
             found.sort(key=lambda trace: trace.activity is Activity.OTHER and trace.ok)
     return render(request, "traces.html", traces=found, topic=topic, activities=list(Activity))
 
 
 @routes.get("/traces/{trace_id}")
 async def _trace(request: web.Request) -> web.Response:
+    """Renders one trace as a waterfall, and lists the traces that are related to it."""
     collector, trace_id = request.app[SITE].collector, request.match_info["trace_id"].lower()
     if not re.fullmatch(r"[0-9a-f]{32}", trace_id):
         raise RemoteResourceNotFoundError("A trace id has 32 hexadecimal digits.")
@@ -48,9 +51,11 @@ async def _trace(request: web.Request) -> web.Response:
             f"The collector does not have trace {trace_id}. It keeps only recent traces, in memory,"
             " and new ones take a few seconds to arrive."
         )
-    # One copy would get lost among the many produces of its segment.
+    # Rare activities come first, or the trace of a segment's copy would get lost among those of its
+    # many Produce requests.
     counts = Counter(trace.summary.activity for trace in related)
     related.sort(key=lambda trace: counts[trace.summary.activity])
+    # Never 0, because the waterfall divides by it.
     total_ms = max((span.start_ms + span.duration_ms for span in trace.spans), default=0) or 1
     services = list(dict.fromkeys(span.service for span in trace.spans))
     return render(

@@ -14,6 +14,7 @@ routes: Final = web.RouteTableDef()
 
 @routes.get("/trash")
 async def _trash(request: web.Request) -> web.Response:
+    """Renders the topics and the segments in the trash. A read replica shows its one page instead."""
     queries = request.app[SITE].queries
     if replica := await queries.read_replica():
         return await replica_page(request, replica)
