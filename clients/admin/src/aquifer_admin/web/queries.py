@@ -1,4 +1,8 @@
-"""The queries of the command, as readings. They use only RPCs that a viewer may call."""
+"""The console's queries, which reuse those of the `aquifer` command.
+
+They use only RPCs that a viewer may call. Each returns a `Reading`: the cached value or error, with
+its age. A reading's `current` is the same reading, or a pending one if the result is stale.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
@@ -111,11 +115,17 @@ class Queries(AbstractAsyncContextManager["Queries"]):
         return (await self._read_of_cluster("services", self._services)).current
 
     async def _services(self) -> list[ServiceState]:
+        """Probes every replica of every service.
+
+        If a service has both serving and failed replicas, the metadata service's roster of
+        processes is asked, and the replicas that were stopped on purpose are left out.
+        """
         session = await self._session.by_address()
         peers = [peer for role in Role for peer in session.replicas(role)]
         rows = await in_parallel(probe_service(peer, _HEALTH_DEADLINE_S) for peer in peers)
         down = {row.address: row.role for row in rows if not row.is_serving}
-        if any(row.is_serving and row.role in down.values() for row in rows):
+        is_partly_down = any(row.is_serving and row.role in down.values() for row in rows)
+        if is_partly_down:
             with suppress(AquiferError, TimeoutError):  # Without the roster, all count as down.
                 async with asyncio.timeout(_HEALTH_DEADLINE_S):
                     roster = await read_roster(session.without(down).metadata, rows)
@@ -155,11 +165,15 @@ class Queries(AbstractAsyncContextManager["Queries"]):
         return (await self._read_of_cluster("health", lambda: read_health(self._session))).current
 
     async def read_replica(self) -> ReadReplicaState | None:
-        """Describes the read replica; None if the cluster is not one, or while that is unknown."""
+        """Describes the read replica. Returns None if the cluster is not one, or while that is unknown.
+
+        During an outage it returns the last known state, whose `age_ms` goes on growing.
+        """
 
         async def read() -> list[ReadReplicaState]:
             return list(filter(None, [await read_replica_state(self._session.metadata)]))
 
+        # `read` returns a list, because a reading whose value is None counts as pending.
         # A cluster never stops being a replica, so its last state outlasts an outage.
         reading = await self._of_cluster.read("replica", read, SLOW_S)
         now_s = asyncio.get_running_loop().time()
@@ -188,7 +202,7 @@ class Queries(AbstractAsyncContextManager["Queries"]):
         return await self._read_of_cluster("usage", self._usage)
 
     async def topics_named(self, name: str) -> Reading[Extents]:
-        """Reads a topic that is newer than `usage`."""
+        """Reads the topics called `name`, for a topic that was created after `usage` was read."""
         return await self._read_of_topic(("topic", name), lambda: read_extents(self._session, name))
 
     async def positions(self, cluster: ClusterView, topic: TopicInfo) -> Reading[TopicPositions]:
@@ -237,6 +251,7 @@ class Queries(AbstractAsyncContextManager["Queries"]):
     async def group(
         self, groups: Groups, group_id: str, search: str, page: int
     ) -> Reading[GroupDetail]:
+        """Reads a group, with one page of its partitions in the topics whose names contain `search`."""
         key = ("group", group_id, search, page)
         reading = await self._read_of_groups(
             groups, key, lambda: read_detail(groups, group_id, search, page)
@@ -295,11 +310,18 @@ def current_traffic(usage: Reading[Usage]) -> Traffic | None:
 
 
 def _usage(extents: Extents, prices: Prices, meter: TrafficMeter, history: TrafficHistory) -> Usage:
+    """Computes the totals, traffic, plots and costs of the topics in `extents`.
+
+    It also adds this reading to `meter` and `history`, which keep the earlier ones.
+    """
+
     def total(sizes: list[int | None]) -> int | None:
+        """Sums the known sizes. Returns None if there are sizes and none is known."""
         known = [size for size in sizes if size is not None]
         return sum(known) if known or not sizes else None
 
-    is_partial = any(topic.why_segments_unknown for topic in extents.topics)
+    has_unknown_segments = any(topic.why_segments_unknown for topic in extents.topics)
+    # Where Apache Kafka was not asked directly, offsets are as old as its brokers' last reports.
     report_ages_ms = {
         view.kafka_cluster_id: view.report_ages_ms
         for view in extents.clusters.of_kafka
@@ -314,7 +336,7 @@ def _usage(extents: Extents, prices: Prices, meter: TrafficMeter, history: Traff
         costs=estimate_costs(extents, prices, measured=traffic.topics),
         partitions=sum(len(topic.partitions) for topic in extents.topics),
         remote_bytes=None
-        if is_partial
+        if has_unknown_segments
         else total([topic.remote_bytes for topic in extents.topics]),
         wal_bytes=total([topic.wal_bytes for topic in extents.topics]),
         disk_bytes=total([topic.disk_bytes for topic in extents.topics]),

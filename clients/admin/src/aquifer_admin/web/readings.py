@@ -61,6 +61,8 @@ class Reading[T]:
 
 @dataclass(slots=True, kw_only=True)
 class _Entry:
+    """A query's last result, the times of its runs, and its task while it runs."""
+
     last: Reading[Any] | None = None
     started_s: float = 0.0
     ended_s: float = 0.0
@@ -69,7 +71,10 @@ class _Entry:
 
 
 class Readings:
-    """Runs each query once at a time, and keeps the results that were used last."""
+    """A cache of query results by key, which runs at most one query for each key at a time.
+
+    When it is full, it evicts the key that was used least recently.
+    """
 
     def __init__(self) -> None:
         self._entries: OrderedDict[Hashable, _Entry] = OrderedDict()
@@ -82,19 +87,26 @@ class Readings:
     async def read[T](
         self, key: Hashable, query: Callable[[], Awaitable[T]], wait_s: float = WAIT_S
     ) -> Reading[T]:
-        """The newest result to be had soon. A query outlives the page that started it."""
+        """Returns the newest result of `query` that can be had within `wait_s` of the query's start.
+
+        It starts the query unless that is running or the last result is recent, and waits only if
+        the last run was quick. Otherwise it returns the last result, if any, marked as pending. The
+        query outlives the page that started it.
+        """
         now = asyncio.get_running_loop().time
         entry = self._entry(key)
-        rest_s = min(max(FRESH_S, _REST_FACTOR * entry.took_s), _LONGEST_REST_S)
-        if entry.running is None and (entry.last is None or now() - entry.ended_s >= rest_s):
+        # A slow query's result is reused for longer, which bounds the load on a large cluster.
+        reuse_for_s = min(max(FRESH_S, _REST_FACTOR * entry.took_s), _LONGEST_REST_S)
+        if entry.running is None and (entry.last is None or now() - entry.ended_s >= reuse_for_s):
             entry.started_s = now()
             entry.running = self._tasks.start(self._run(entry, query))
-        slow_s = _SLOW_IF_OUTDATED_S if now() - entry.ended_s > OUTDATED_S else SLOW_S
-        if entry.running is not None and entry.took_s <= slow_s:
+        worth_waiting_s = _SLOW_IF_OUTDATED_S if now() - entry.ended_s > OUTDATED_S else SLOW_S
+        if entry.running is not None and entry.took_s <= worth_waiting_s:
             await asyncio.wait([entry.running], timeout=max(0, entry.started_s + wait_s - now()))
         if entry.last is None:
             return Reading(is_pending=True)
         age_s, is_pending = now() - entry.ended_s, entry.running is not None
+        # The last result is stale if its refresh is overdue, or if it is old even for its query.
         is_overdue = now() - entry.started_s >= max(_OVERDUE_S, _REST_FACTOR * entry.took_s)
         is_stale = is_pending and (is_overdue or age_s > OUTDATED_S + 2 * entry.took_s)
         return replace(
@@ -102,6 +114,7 @@ class Readings:
         )
 
     def _entry(self, key: Hashable) -> _Entry:
+        """Returns the entry for `key`, new if necessary, and evicts the least recently used if there are too many."""
         entry = self._entries.setdefault(key, _Entry())
         self._entries.move_to_end(key)
         if len(self._entries) > _MAX_KEPT:
@@ -111,8 +124,9 @@ class Readings:
         return entry
 
     async def _run(self, entry: _Entry, query: Callable[[], Awaitable[Any]]) -> None:
+        """Runs `query`, and records in `entry` its value or error and how long it took."""
         try:
-            # An open page would otherwise fill the list of traces with its own.
+            # An open page would otherwise fill the list of traces with the console's own queries.
             with untraced():
                 entry.last = Reading(value=await query())
         except AquiferError as error:
@@ -121,6 +135,6 @@ class Readings:
             logger.exception("console_query_failed")
             entry.last = Reading(error=InternalError("the console failed; see its log"))
         entry.ended_s = asyncio.get_running_loop().time()
-        # The time of a failure says nothing about the size of the cluster.
+        # `took_s` predicts the next run's duration, which the duration of a failure does not.
         entry.took_s = 0 if entry.last.error else entry.ended_s - entry.started_s
         entry.running = None

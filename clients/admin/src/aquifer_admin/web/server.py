@@ -106,15 +106,19 @@ def stop_signal() -> Iterator[asyncio.Event]:
 
 
 def _check_exposure(settings: ConsoleSettings, *, has_sign_in: bool) -> None:
+    """Refuses to expose the console to other hosts without both HTTPS and a sign-in.
+
+    `require_private_network` allows it if the operator has declared the network private.
+    """
     if is_loopback(settings.listen.host) or (has_sign_in and settings.https):
         return
-    options = [] if has_sign_in else ["--tls-ca", "--token-file"]
-    options += [] if settings.https else ["--https-certificate", "--https-key"]
+    missing_options = [] if has_sign_in else ["--tls-ca", "--token-file"]
+    missing_options += [] if settings.https else ["--https-certificate", "--https-key"]
     risk = "take tokens over plain HTTP" if has_sign_in else "show every page without a sign-in"
     require_private_network(
         "--listen",
         f"at {settings.listen}, other hosts reach the console, which would {risk}",
-        f"add {', '.join(options)} (docs/operate/console.md), listen on 127.0.0.1",
+        f"add {', '.join(missing_options)} (docs/operate/console.md), listen on 127.0.0.1",
     )
 
 
@@ -139,7 +143,10 @@ async def _health(_: web.Request) -> web.Response:
 
 
 def _admit(runner: web.AppRunner) -> web.RequestHandler:
-    """Makes room for a connection by closing the oldest, so that idle connections cannot lock visitors out."""
+    """Returns the handler for a new connection, after closing the oldest ones if the limit is reached.
+
+    Idle connections therefore cannot lock visitors out.
+    """
     assert runner.server is not None
     connected = [each for each in runner.server.connections if each.transport is not None]
     for oldest in connected[: max(0, len(connected) + 1 - CONSOLE_CONNECTIONS.most)]:
@@ -148,13 +155,14 @@ def _admit(runner: web.AppRunner) -> web.RequestHandler:
 
 
 async def _sockets(address: Address) -> list[socket.socket]:
+    """Opens the listening sockets for `address`, or raises `InvalidConfigurationError` with the cause."""
     # As for the gRPC services, either wildcard means both address families.
     is_wildcard = address.ip is not None and address.ip.is_unspecified
     try:
         return await listening_sockets("" if is_wildcard else address.host, address.port or 0)
     except OSError as error:
-        is_lookup = isinstance(error, socket.gaierror)
-        cause = os.strerror(error.errno) if error.errno and not is_lookup else error.strerror
+        is_dns_error = isinstance(error, socket.gaierror)
+        cause = os.strerror(error.errno) if error.errno and not is_dns_error else error.strerror
         raise InvalidConfigurationError(
             f"cannot listen on {address}: {cause or error}; choose another address with --listen"
         ) from error
@@ -167,7 +175,10 @@ def _url(scheme: str, address: Address) -> str:
 
 
 def _server_log() -> logging.Logger:
-    """Leaves out malformed requests, whose errors quote headers and so could quote a token."""
+    """Returns the HTTP server's logger, which leaves out malformed requests.
+
+    Their errors quote headers, and so could quote a token.
+    """
     log = logging.getLogger(f"{__name__}.http")
     log.filters = [
         lambda record: not isinstance((record.exc_info or (0, 0))[1], HttpProcessingError)

@@ -14,40 +14,49 @@ from aquifer_admin.web.visitors import Visitors
 routes: Final = web.RouteTableDef()
 
 _PUBLIC: Final = re.compile(r"/(healthz|sign-in|sign-out|static/[\w.]+)")
-_OWN_PAGE: Final = re.compile(r"/(?![/\\])[!-~]*")
+_LOCAL_PATH: Final = re.compile(r"/(?![/\\])[!-~]*")
 _REFUSED: Final = "This token is not a viewer's or an operator's."
 
 
 @web.middleware
 async def require_token(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Checks the token on every request, so that a revoked one ends its sign-ins."""
+    """Serves a request that has an accepted token, and answers any other with the sign-in form.
+
+    The token comes from a Bearer header, or else from the sign-in's cookie. It is checked on every
+    request, so that revoking it ends its sign-ins. Public paths need none, nor does a console
+    without security.
+    """
     visitors = request.app[SITE].visitors
     if visitors is None or _PUBLIC.fullmatch(request.path):
         return await handler(request)
-    scheme, _, given = request.headers.get("Authorization", "").partition(" ")
+    scheme, _, header_token = request.headers.get("Authorization", "").partition(" ")
     cookie = request.cookies.get(_cookie_name(request), "")
-    token = given.strip() if scheme.lower() == "bearer" else visitors.token_of(cookie)
-    if token and (problem := await _problem(visitors, token)) is None:
+    token = header_token.strip() if scheme.lower() == "bearer" else visitors.token_of(cookie)
+    if token and (problem := await _why_refused(visitors, token)) is None:
         return await handler(request)
-    return _form(request, str(request.rel_url), problem if token else None)
+    return _sign_in_form(request, str(request.rel_url), problem if token else None)
 
 
 @routes.get("/sign-in")
 async def _show(request: web.Request) -> web.Response:
-    return _form(request, "/", None)
+    return _sign_in_form(request, "/", None)
 
 
 @routes.post("/sign-in")
 async def _sign_in(request: web.Request) -> web.Response:
+    """Checks the form's token, sets the sign-in cookie, and redirects to the page that was asked for.
+
+    It redirects only to a path of the console itself.
+    """
     visitors = _visitors_for_form(request)
     try:
         form = await request.post()
     except (ValueError, LookupError) as error:
         raise web.HTTPBadRequest(text="The form cannot be read. Send it in UTF-8.") from error
     token, target = str(form.get("token", "")).strip(), str(form.get("next", ""))
-    target = target if _OWN_PAGE.fullmatch(target) else "/"
-    if problem := await _problem(visitors, token):
-        return _form(request, target, problem)
+    target = target if _LOCAL_PATH.fullmatch(target) else "/"
+    if problem := await _why_refused(visitors, token):
+        return _sign_in_form(request, target, problem)
     response = web.Response(status=303, headers={"Location": target})
     response.set_cookie(
         _cookie_name(request),
@@ -67,7 +76,7 @@ async def _sign_out(request: web.Request) -> web.Response:
     return response
 
 
-async def _problem(visitors: Visitors, token: str) -> str | None:
+async def _why_refused(visitors: Visitors, token: str) -> str | None:
     try:
         return None if await visitors.accepts(token) else _REFUSED
     except UnavailableError as error:
@@ -75,13 +84,14 @@ async def _problem(visitors: Visitors, token: str) -> str | None:
 
 
 def _visitors_for_form(request: web.Request) -> Visitors:
+    """Returns the console's `Visitors`, after refusing a form that another site has sent."""
     visitors = request.app[SITE].visitors
     if visitors is None or request.headers.get("Sec-Fetch-Site", "same-origin") != "same-origin":
         raise web.HTTPForbidden(text="This form was sent from another site.")
     return visitors
 
 
-def _form(request: web.Request, target: str, problem: str | None) -> web.Response:
+def _sign_in_form(request: web.Request, target: str, problem: str | None) -> web.Response:
     response = render(request, "sign_in.html", status=401, target=target, problem=problem)
     response.headers["WWW-Authenticate"] = 'Bearer realm="aquifer"'
     return response

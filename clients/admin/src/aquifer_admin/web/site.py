@@ -44,8 +44,10 @@ def render(
     is_measuring: bool = False,
     **values: Any,
 ) -> web.Response:
-    """A page. It reloads itself while a `Reading` among the values is missing or outdated, while it
-    `is_measuring` traffic, or with `?live`.
+    """Renders a template as a page.
+
+    The page reloads itself while a `Reading` (a query's cached result) among `values` is missing or
+    outdated, while `is_measuring` is set, or if the URL has `?live`.
     """
     site = request.app[SITE]
     readings = [value for value in values.values() if isinstance(value, Reading)]

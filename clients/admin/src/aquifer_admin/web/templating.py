@@ -1,4 +1,4 @@
-"""The template environment, in which every value stays text."""
+"""The Jinja environment and its filters. Every value is escaped, so that none can become markup."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -15,7 +15,7 @@ from aquifer_admin.web.plots import HEIGHT, WIDTH
 
 
 def load_templates() -> jinja2.Environment:
-    """Compiles every template, so that no page waits for that."""
+    """Returns the Jinja environment, with every template compiled so that no page has to wait for that."""
     environment = jinja2.Environment(
         loader=jinja2.PackageLoader(__package__),
         autoescape=True,
@@ -73,7 +73,11 @@ def _rate(per_s: float) -> str:
 
 
 def _in_units(value: str | None, name: str) -> str:
-    """Restates a config in milliseconds or bytes, such as `7d0h`; empty if that would not help."""
+    """Restates the value of the config `name` as a duration or a size, such as `7d0h`.
+
+    It returns an empty string if that would not help: for a number of fewer than 4 or more than 16
+    digits, for other text, and for a config that is in neither milliseconds nor bytes.
+    """
     text = (value or "").strip()
     if text == "-1" and name.endswith(("retention.ms", "retention.bytes")):
         return "unlimited"

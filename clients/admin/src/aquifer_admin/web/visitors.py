@@ -27,45 +27,48 @@ class Visitors:
     def __init__(self, metadata: Metadata, token_file: Path) -> None:
         """Raises `InvalidConfigurationError` unless the file holds a token."""
         self._metadata = metadata
-        self._own = shared_token_file(token_file, _RECHECK_S)
-        self._accepted_s: OrderedDict[bytes, float] = OrderedDict()
+        self._console_token = shared_token_file(token_file, _RECHECK_S)
+        # By the digest of a token, when it was last accepted.
+        self._accepted_at_s: OrderedDict[bytes, float] = OrderedDict()
+        # By the digest of a cookie, its token and the time when the sign-in ends.
         self._sign_ins: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
         self._is_enforcing = False
 
     async def accepts(self, token: str) -> bool:
-        """Whether this is the console's own token, or one that the metadata service lets view.
+        """Whether `token` is the console's own, or one that the metadata service accepts as a viewer's.
 
-        A token that was accepted before an outage stays valid during it.
+        An accepted token is checked again after `_RECHECK_S`. It stays valid while the service is
+        down.
 
         Raises:
             UnavailableError: the token is new, and the metadata service cannot be asked.
         """
         if not TOKEN.fullmatch(token):
             return False
-        if hmac.compare_digest(f"Bearer {token}", self._own.header()[1]):
+        if hmac.compare_digest(f"Bearer {token}", self._console_token.header()[1]):
             return True
         key = _digest(token)
-        known_s = self._accepted_s.get(key)
-        if known_s is not None and time.monotonic() - known_s < _RECHECK_S:
+        accepted_at_s = self._accepted_at_s.get(key)
+        if accepted_at_s is not None and time.monotonic() - accepted_at_s < _RECHECK_S:
             return True
         try:
             is_accepted = await self._may_view(token) and await self._checks_tokens()
         except AquiferError as error:
-            if key not in self._accepted_s:
-                # Without the cause, which names addresses to someone who is not signed in.
+            if key not in self._accepted_at_s:
+                # The message omits the cause, which would show addresses to a stranger.
                 raise UnavailableError(
                     "The metadata service does not answer, so this token cannot be checked."
                     " Until it is back, use the token that the console was started with."
                 ) from error
             is_accepted = True
         if is_accepted:
-            _remember(self._accepted_s, key, time.monotonic())
+            _remember(self._accepted_at_s, key, time.monotonic())
         else:
-            self._accepted_s.pop(key, None)
+            self._accepted_at_s.pop(key, None)
         return is_accepted
 
     def sign_in(self, token: str) -> str:
-        """The value of a cookie that stands for an accepted token."""
+        """Starts a sign-in for an accepted token, and returns the value of the cookie that stands for it."""
         cookie = secrets.token_urlsafe(32)
         ends_s = time.monotonic() + CONSOLE_SIGN_IN_TIME.most * 3600
         _remember(self._sign_ins, _digest(cookie), (token, ends_s))
@@ -81,15 +84,18 @@ class Visitors:
         self._sign_ins.pop(_digest(cookie), None)
 
     async def _checks_tokens(self) -> bool:
-        """Whether the service refuses unknown tokens.
+        """Whether the metadata service refuses unknown tokens, which is tested with a random one.
 
-        One with TLS and no identities serves every token, so its answer proves nothing.
+        A service with TLS but no identities accepts every token, so its acceptance proves nothing.
         """
         if not self._is_enforcing:
             self._is_enforcing = not await self._may_view(secrets.token_hex(32))
         return self._is_enforcing
 
     async def _may_view(self, token: str) -> bool:
+        """Asks the metadata service whether `token` has a viewer's rights. Failures other than a
+        refusal are raised.
+        """
         try:
             with untraced(), despite_outdated_database():
                 await self._metadata.check_viewer(token, _CHECK_DEADLINE_S)

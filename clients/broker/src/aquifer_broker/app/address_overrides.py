@@ -17,9 +17,10 @@ _LOOKUP_TIMEOUT_S: Final = 5.0
 
 
 class AddressOverrides:
-    """Keeps the overrides of an `Admission` current while `loop` runs.
+    """Keeps the per-address connection limits of an `Admission` current while `loop` runs.
 
-    An address applies at once, and wins over a name. A name that cannot be resolved keeps its last addresses.
+    An override for an IP address applies at once, and wins over one for a host name. A name that
+    cannot be resolved keeps its last addresses.
     """
 
     def __init__(self, admission: Admission) -> None:
@@ -30,13 +31,16 @@ class AddressOverrides:
         self._resolved: dict[str, set[str]] = {}
 
     def configure(self, overrides: Mapping[str, int]) -> None:
-        """Replaces the overrides, which are by IP address or host name."""
+        """Replaces the overrides, which are connection limits by IP address or host name.
+
+        The loop is woken if a name still has to be resolved.
+        """
         self._by_name, self._by_address = {}, {}
         for host, count in overrides.items():
             try:
                 (address,) = _addresses(host, socket.AI_NUMERICHOST)
                 self._by_address[address] = count
-            except OSError, ValueError:
+            except OSError, ValueError:  # It is not an IP address.
                 self._by_name[host] = count
         self._resolved = {name: self._resolved.get(name, set()) for name in self._by_name}
         self._apply()

@@ -53,28 +53,36 @@ async def start_components(
     plugins: Plugins | None,
     incarnation: str,
 ) -> Components:
-    """Starts the components, which `starting` stops in the opposite order. `plugins` is None without remote storage."""
+    """Builds and starts the components that serve requests, and returns those that the node needs.
+
+    The exit stack `starting` stops them in the opposite order.
+
+    Args:
+        base: the configuration, cluster view, metadata client and logs, which already exist.
+        plugins: the clients of remote storage; None if that is off.
+        incarnation: identifies this run of the process to other brokers.
+    """
     enter = starting.enter_async_context
     identity, peers = parts.peer_network(base.config, base.view, security, incarnation)
     coordinators = parts.coordinators(base, peers, parts.coordinated_markers(starting, base))
     transactions, hot = coordinators.transactions, HotTraffic()
     await base.hosting.start()
     await enter(base.hosting.reconciler.loop)
-    remote = diskless = withdrawal = votes = replica = remote_log = None
+    remote = diskless = withdrawal = votes = read_replica = remote_log = None
     if plugins is not None and base.config.read_replica_of:
         from aquifer_broker.app.read_replica import start_read_replica  # noqa: PLC0415
 
-        replica = await start_read_replica(starting, base, plugins, dynamic)
-        remote_log = replica.remote_log
+        read_replica = await start_read_replica(starting, base, plugins, dynamic)
+        remote_log = read_replica.remote_log
     elif plugins is not None:
         from aquifer_broker.app.remote_storage import start_remote_storage  # noqa: PLC0415
 
         remote = await start_remote_storage(starting, base, plugins, hot, transactions)
         dynamic.follow(remote.tiering.reconfigure)
         remote_log = remote.tiering.remote_log
-    if served := replica or (remote.tiering if remote else None):
+    if log_service_owner := read_replica or (remote.tiering if remote else None):
         name = f"broker {base.config.node_id}"
-        served.broker_logs.sign_in_findings = lambda: security.findings(name)
+        log_service_owner.broker_logs.sign_in_findings = lambda: security.findings(name)
     replication = ReplicaManager(
         base.config.read(ReplicationSettings),
         view=base.view,
@@ -83,7 +91,7 @@ async def start_components(
         peer=peers.peer,
         bootstrap=remote.tiering.bootstrap if remote else None,
     )
-    dynamic.follow(lambda now: replication.reconfigure(now.read(ReplicationSettings)))
+    dynamic.follow(lambda config: replication.reconfigure(config.read(ReplicationSettings)))
     departure = Departure(
         base.config.read(DepartureSettings),
         view=base.view,
@@ -104,7 +112,7 @@ async def start_components(
             starting, base, transactions, peers, peer_requests
         )
     if diskless is not None:
-        dynamic.follow(lambda now: diskless.windows.reconfigure(now.read(DisklessSettings)))
+        dynamic.follow(lambda config: diskless.windows.reconfigure(config.read(DisklessSettings)))
     for loop in parts.group_loops(base, coordinators):
         await enter(loop)
     await enter(transactions.running())
@@ -133,8 +141,8 @@ async def start_components(
         wal_writers=diskless.writers if diskless else {},
         windows=diskless.windows if diskless else None,
         hot=hot,
-        source_cluster_id=replica.source_cluster_id if replica else None,
-        wait_for_topics=replica.new_topics.wait_for if replica else None,
+        source_cluster_id=read_replica.source_cluster_id if read_replica else None,
+        wait_for_topics=read_replica.new_topics.wait_for if read_replica else None,
     )
     return Components(
         services=services,
@@ -144,6 +152,6 @@ async def start_components(
         votes=votes,
         tiering=remote.tiering if remote else None,
         metadata_topic=remote.metadata_topic if remote else None,
-        broker_log_address=served.broker_log_address if served else "",
-        read_replica=replica,
+        broker_log_address=log_service_owner.broker_log_address if log_service_owner else "",
+        read_replica=read_replica,
     )

@@ -16,20 +16,23 @@ _IDS_PER_CALL: Final = 5_000
 
 
 def end_series_of_deleted_topics(view: ClusterView, change: ClusterChange) -> None:
-    """Listens to the cluster view."""
-    unnamed = (topic for topic in change.unhidden_topics if view.topic(topic.name) is None)
-    for topic in (*change.deleted_topics, *unnamed):
+    """Ends the metric series of the topics that `change` deletes, or purges from the trash."""
+    purged = (topic for topic in change.unhidden_topics if view.topic(topic.name) is None)
+    for topic in (*change.deleted_topics, *purged):
         end_topic_series(topic.name)
 
 
 async def ask_fates(channel: Channel, topic_ids: Collection[KafkaUuid]) -> TopicFates:
-    """Implements `AskFates`."""
-    metadata, texts = MetadataServiceClient(channel), list(map(str, topic_ids))
+    """Asks the metadata service which of the topics are in the trash (`kept`) or deleted for good (`gone`).
+
+    All others exist. This implements `AskFates`.
+    """
+    metadata, id_texts = MetadataServiceClient(channel), list(map(str, topic_ids))
     kept: set[KafkaUuid] = set()
     gone: set[KafkaUuid] = set()
-    for start in range(0, len(texts), _IDS_PER_CALL):
+    for start in range(0, len(id_texts), _IDS_PER_CALL):
         response = await metadata.get_topic_fates.within(_DEADLINE_S)(
-            topic_ids=texts[start : start + _IDS_PER_CALL]
+            topic_ids=id_texts[start : start + _IDS_PER_CALL]
         )
         kept.update(map(KafkaUuid.parse, response.kept))
         gone.update(map(KafkaUuid.parse, response.gone))

@@ -22,34 +22,36 @@ async def send_clients_away(
     is_stateless: bool,
     has_homes: Callable[[], bool],
 ) -> None:
-    """Drains the clients of a stateless broker, or of a cluster with homes.
+    """Makes this broker's clients move to other brokers before it closes.
 
-    It returns early if no other broker runs, or `skip_grace` is set.
+    It acts only on a stateless broker, or if the cluster has coordinated topics (`has_homes`). It
+    returns early if no other broker runs, or `skip_grace` is set.
 
-    Busy clients get NOT_LEADER_OR_FOLLOWER. Quiet ones refresh their metadata when a connection
-    ends, and this broker may be the only one that they know. So a broker whose address may never
-    return disconnects its clients, and then goes on answering them.
+    Busy clients get NOT_LEADER_OR_FOLLOWER. Quiet clients refresh their metadata when a
+    connection ends, and this broker may be the only one that they know. So a stateless broker,
+    whose address may never return, disconnects its clients and then answers their new connections
+    for a while.
     """
 
     def connections() -> list[KafkaChannel]:
         return [connection for server in servers for connection in server.client_connections()]
 
-    def has_others() -> bool:
+    def has_other_brokers() -> bool:
         return bool(view.live_brokers(but=node_id))
 
-    async def stay(seconds: float) -> None:
+    async def keep_serving(seconds: float) -> None:
         for _ in range(round(seconds / _STEP_S)):
-            if skip_grace.is_set() or not has_others():
+            if skip_grace.is_set() or not has_other_brokers():
                 return
             await asyncio.sleep(_STEP_S)
 
     if skip_grace.is_set() or not (is_stateless or has_homes()) or not connections():
         return
-    await view.wait_until(lambda: view.is_draining or not has_others(), _REFUSING_S)
+    await view.wait_until(lambda: view.is_draining or not has_other_brokers(), _REFUSING_S)
     for connection in connections():
         connection.client.end_long_polls()
-    await stay(_REFUSING_S)
+    await keep_serving(_REFUSING_S)
     if is_stateless:
         for connection in connections():
             connection.drain()
-        await stay(_ANSWERING_S)
+        await keep_serving(_ANSWERING_S)

@@ -12,7 +12,10 @@ logger = structlog.get_logger(__name__)
 
 
 class DynamicConfig:
-    """Follows the view. A dynamic setting that this version rejects does not block the others."""
+    """The current configuration, which is recomputed when the cluster view's dynamic settings change.
+
+    A dynamic setting that this version rejects does not block the others.
+    """
 
     def __init__(self, static: BrokerConfig, view: ClusterView) -> None:
         self._static = static
@@ -36,16 +39,17 @@ class DynamicConfig:
                 apply(self._current)
 
     def _resolve(self) -> BrokerConfig:
-        taken: dict[str, str] = {}
+        """Returns the static configuration with each valid dynamic setting applied, and logs the invalid ones."""
+        accepted: dict[str, str] = {}
         config = self._static
-        left = dict(sorted(self._view.broker_configs(config.node_id).items()))
+        remaining = dict(sorted(self._view.broker_configs(config.node_id).items()))
         # Stored by 0.7.0: values that the broker does not support, such as a throttled rate of 0.
         # A setting may be valid only together with a later one, so a rejected one gets a second try.
         for is_last_try in (False, True):
-            for key, value in tuple(left.items()):
+            for key, value in tuple(remaining.items()):
                 try:
-                    config = self._static.with_dynamic({**taken, key: value})
-                    taken[key] = left.pop(key)
+                    config = self._static.with_dynamic({**accepted, key: value})
+                    accepted[key] = remaining.pop(key)
                 except InvalidConfigurationError as error:
                     if is_last_try:
                         logger.warning("dynamic_config_ignored", key=key, error=str(error))

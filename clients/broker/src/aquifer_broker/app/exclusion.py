@@ -26,20 +26,26 @@ _WITNESSES: Final = 6
 _SILENT_ROUNDS: Final = 2
 _DISMISSAL_S: Final = 15.0
 _METADATA_VERSION: Final = 7
+_HALF_OF_LEASE: Final = 0.5
+_WHOLE_LEASE: Final = 1.0
 
 
 class Exclusion:
     """Decides when this broker refuses clients. The owner enters `loop`.
 
-    A broker that is cut off would go on naming itself as the leader ("home") of its coordinated
-    partitions while its WAL files get too old to commit. It cannot learn where clients should go,
-    so it closes their connections. While the service is down for all, no lease expires, and the
-    other brokers still list this one.
+    A broker that is cut off from the metadata service would go on naming itself as the leader
+    ("home") of its coordinated partitions while its WAL files get too old to commit. It cannot
+    learn where clients should go, so it closes their connections.
 
-    If those are silent too, this broker is probably cut off with its zone, but it may be the last
-    one left. So if it can still serve a partition, it refuses clients only for long enough that
-    those with another broker have gone. The same holds if the other brokers had lost their leases
-    before, since they may be back without this one's knowledge.
+    To tell that from an outage of the service, it asks other brokers, the *witnesses*. While the
+    service is down for all, no lease expires, and the witnesses still list this broker. If a
+    witness does not, this broker is *unlisted*, and so cut off.
+
+    If the witnesses are *silent* (nothing comes back, not even a refused connection), this broker
+    is probably cut off with its zone, but it may be the last one left. So if it can still serve a
+    partition, it refuses clients only for long enough that those with another broker have gone. The
+    same holds if the other brokers had lost their leases before, since they may be back without
+    this broker's knowledge.
 
     Attributes:
         is_active: Whether requests must be refused.
@@ -64,25 +70,33 @@ class Exclusion:
         self.is_active = False
         self.loop = SupervisedLoop("exclusion", self._review, interval_s=_INTERVAL_S)
         self._is_unlisted = False
-        self._silent: set[int] = set()
+        self._silent_brokers: set[int] = set()
         self._silent_rounds = 0
         self._refuses_until_s = inf
-        self._last_of_rack = {broker.rack: broker for broker in view.live_brokers(but=node_id)}
+        self._last_broker_by_rack = {
+            broker.rack: broker for broker in view.live_brokers(but=node_id)
+        }
         view.on_change(self._remember_racks)
 
     def _remember_racks(self, change: ClusterChange) -> None:
         if change.brokers_changed:
             others = self._view.live_brokers(but=self._node_id)
-            self._last_of_rack |= {broker.rack: broker for broker in others}
+            self._last_broker_by_rack |= {broker.rack: broker for broker in others}
 
     async def _review(self) -> None:
-        if not self._is_lease_overdue(0.5):
+        """Starts or ends the refusal of clients.
+
+        The witnesses are asked once half of the lease has passed without a renewal. Clients are
+        refused once all of it has passed and the witnesses show that this broker is cut off. A
+        refusal that rests only on their silence ends at `_refuses_until_s`.
+        """
+        if not self._is_lease_overdue(_HALF_OF_LEASE):
             self._is_unlisted, self._silent_rounds = False, 0
         elif not self._is_unlisted:
             await self._ask_witnesses()
         now_s = asyncio.get_running_loop().time()
         is_cut_off = self._is_unlisted or self._silent_rounds >= _SILENT_ROUNDS
-        if not (is_cut_off and self._is_lease_overdue(1.0)):
+        if not (is_cut_off and self._is_lease_overdue(_WHOLE_LEASE)):
             self.is_active, self._refuses_until_s = False, inf
         elif not self._is_unlisted and now_s >= self._refuses_until_s:
             self.is_active = False
@@ -90,22 +104,28 @@ class Exclusion:
             self._exclude(now_s)
 
     def _exclude(self, now_s: float) -> None:
-        """Closes the clients' connections, unless no other broker could serve any of this one's partitions."""
-        isrs = {
+        """Starts to refuse clients, and closes their connections.
+
+        It does nothing if no other broker could serve any of this broker's partitions. The refusal
+        gets a time limit if this broker leads a partition with no silent broker in its ISR, since
+        it can still serve that partition.
+        """
+        led_isrs = {
             info.isr
             for topic in self._view.topics.values()
             if kind_of(topic.configs).is_replicated
             for info in topic.partitions
             if info.leader == self._node_id
         }
-        if isrs == {(self._node_id,)} and not self._has_homes():
+        is_irreplaceable = led_isrs == {(self._node_id,)} and not self._has_homes()
+        if is_irreplaceable:
             return
         self.is_active = True
-        if any(map(self._silent.isdisjoint, isrs)):
+        if any(map(self._silent_brokers.isdisjoint, led_isrs)):
             self._refuses_until_s = now_s + _DISMISSAL_S
         logger.error(
             "broker_excluded",
-            silent_brokers=sorted(self._silent),
+            silent_brokers=sorted(self._silent_brokers),
             remedy="restore this broker's path to the metadata service",
         )
         for server in self._servers:
@@ -113,23 +133,38 @@ class Exclusion:
                 connection.abort()  # Its requests may be waiting for what is cut off.
 
     async def _ask_witnesses(self) -> None:
-        """Asks a few other brokers.
+        """Asks a few other brokers, and counts the consecutive rounds in which they are silent.
 
-        The round is silent if all of other racks are or, without such brokers, if most are.
+        A round is silent if all witnesses in other racks are silent. Without such witnesses, it is
+        silent if most witnesses are, or if the last broker seen in a rack that has no witness may
+        still be running.
         """
         witnesses = rack_alternated(self._view.live_brokers(but=self._node_id))[:_WITNESSES]
-        self._silent = set()
+        self._silent_brokers = set()
         await asyncio.gather(*(self._ask(broker.broker_id) for broker in witnesses))
-        own = self._view.brokers.get(self._node_id)
-        distant = {broker.broker_id for broker in witnesses if own and broker.rack != own.rack}
-        is_silent = distant <= self._silent if distant else 2 * len(self._silent) > len(witnesses)
-        if not (distant or is_silent):
-            racks = {broker.rack for broker in witnesses}
-            former = (broker for rack, broker in self._last_of_rack.items() if rack not in racks)
-            is_silent = any(await asyncio.gather(*map(_may_be_running, former)))
+        this_broker = self._view.brokers.get(self._node_id)
+        in_other_racks = {
+            broker.broker_id
+            for broker in witnesses
+            if this_broker and broker.rack != this_broker.rack
+        }
+        is_silent = (
+            in_other_racks <= self._silent_brokers
+            if in_other_racks
+            else 2 * len(self._silent_brokers) > len(witnesses)
+        )
+        if not (in_other_racks or is_silent):
+            witness_racks = {broker.rack for broker in witnesses}
+            of_lost_racks = (
+                broker
+                for rack, broker in self._last_broker_by_rack.items()
+                if rack not in witness_racks
+            )
+            is_silent = any(await asyncio.gather(*map(_may_be_running, of_lost_racks)))
         self._silent_rounds = self._silent_rounds + 1 if is_silent else 0
 
     async def _ask(self, broker_id: int) -> None:
+        """Sends a Metadata request to a witness, and records if it is silent or does not list this broker."""
         try:
             async with asyncio.timeout(_ANSWER_S):
                 response = await self._peer(broker_id, "exclusion").request(
@@ -137,7 +172,7 @@ class Exclusion:
                 )
         except (UnavailableError, TimeoutError) as error:
             if is_silence(error):
-                self._silent.add(broker_id)
+                self._silent_brokers.add(broker_id)
             return
         listed = [broker.node_id for broker in response.brokers]
         if response.cluster_id == self._view.cluster_id and self._node_id not in listed:

@@ -1,4 +1,9 @@
-"""Starts the broker's listeners and resolves their advertised addresses."""
+"""Starts the broker's listeners and resolves their advertised addresses.
+
+Each broker also registers its inter-broker address under the fixed name `INTER_BROKER_ENDPOINT`.
+That address is one of its listeners, or an *extra port* that it opens with the first listener's
+settings.
+"""
 
 import asyncio
 import errno
@@ -34,22 +39,28 @@ def inter_broker_listener(config: BrokerConfig) -> str:
 
 
 def peer_endpoint(config: BrokerConfig, broker: BrokerInfo) -> Endpoint | None:
-    """Another broker's inter-broker listener or, if that has another protocol, its listener with the name of ours."""
-    chosen = broker.endpoint(INTER_BROKER_ENDPOINT)
-    if chosen is None:
+    """Returns the endpoint at which to connect to another broker, or None if it has no inter-broker endpoint.
+
+    That is normally its inter-broker endpoint. If that endpoint's listener has another security
+    protocol than our inter-broker listener, the broker's listener with the same name as ours is
+    preferred.
+    """
+    inter_broker = broker.endpoint(INTER_BROKER_ENDPOINT)
+    if inter_broker is None:
         return None
-    # An extra port has no other name, and copies the first listener.
-    source = next(
+    # The listener at the same address. An extra port has none, and copies the first listener.
+    underlying = next(
         (
             endpoint
             for endpoint in broker.endpoints
-            if endpoint != chosen and (endpoint.host, endpoint.port) == (chosen.host, chosen.port)
+            if endpoint != inter_broker
+            and (endpoint.host, endpoint.port) == (inter_broker.host, inter_broker.port)
         ),
         broker.endpoints[0],
     )
-    if source.listener in config.security.other_protocol_listeners:
-        return broker.endpoint(config.security.inter_broker.name) or chosen
-    return chosen
+    if underlying.listener in config.security.other_protocol_listeners:
+        return broker.endpoint(config.security.inter_broker.name) or inter_broker
+    return inter_broker
 
 
 async def listen(
@@ -59,15 +70,21 @@ async def listen(
     security: Security,
     dynamic: DynamicConfig | None = None,
 ) -> dict[str, KafkaServer]:
-    """Opens every listener, by name; `starting` closes them. The connection limits follow `dynamic`."""
+    """Opens every listener, and returns the servers by listener name.
+
+    It also starts the loops that close idle and stalled connections. The exit stack `starting`
+    stops them all. The connection limits follow the changes in `dynamic`, if given.
+    """
     admission = await _admission(starting, config, dynamic)
     budget = RequestBudget(WeightedSemaphore(config.queued_request_bytes))
     max_idle_s = config.connections_max_idle_ms / 1000
     servers: dict[str, KafkaServer] = {}
     inter_broker = inter_broker_listener(config)
     listeners = {listener.name: listener for listener in config.listeners}
+    # The extra port, unless a configured listener is the inter-broker one.
     listeners.setdefault(inter_broker, replace(config.listeners[0], name=inter_broker, port=0))
-    # Producers that fill the clients' budget wait for followers, which must not wait for that budget in turn.
+    # Brokers have a budget of their own. Producers that fill the clients' budget wait for
+    # followers, so followers must not wait for that budget in turn.
     inter_broker_budget = RequestBudget(WeightedSemaphore(config.queued_request_bytes))
     for listener in listeners.values():
         settings = config.security.listeners.get(listener.name, config.security.inter_broker)
@@ -106,7 +123,8 @@ async def listen(
                 interval_s=_STALL_CHECK_INTERVAL_S,
             )
         )
-    # Other listeners' names may resolve only where their clients are.
+    # Only the inter-broker host name is checked, because other listeners' names may resolve only
+    # where their clients are.
     for advertised in config.advertised_listeners:
         if advertised.name == config.security.inter_broker.name and advertised.host:
             await starting.enter_async_context(own_name_check(advertised.name, advertised.host))
@@ -116,6 +134,7 @@ async def listen(
 async def _admission(
     starting: AsyncExitStack, config: BrokerConfig, dynamic: DynamicConfig | None
 ) -> Admission:
+    """Returns the `Admission` that limits connections, and keeps its limits and per-host overrides current."""
     admission = Admission(config.connection_limits, protected=_protected_listener(config))
     overrides = AddressOverrides(admission)
 
@@ -133,12 +152,16 @@ async def _admission(
 
 
 def _protected_listener(config: BrokerConfig) -> str | None:
-    """The inter-broker listener, unless it is the only one or merely the first: clients use those too."""
-    is_chosen = any(
+    """Returns the listener that is exempt from the broker-wide connection limit, if any.
+
+    That is the inter-broker listener, unless it is the only listener or is used merely because it
+    is the first. Clients use it too in those cases.
+    """
+    is_set_explicitly = any(
         config.values[key]
         for key in ("inter.broker.listener.name", "security.inter.broker.protocol")
     )
-    if config.security.opens_extra_port or (is_chosen and len(config.listeners) > 1):
+    if config.security.opens_extra_port or (is_set_explicitly and len(config.listeners) > 1):
         return inter_broker_listener(config)
     return None
 
@@ -146,10 +169,10 @@ def _protected_listener(config: BrokerConfig) -> str | None:
 async def advertised_endpoints(
     config: BrokerConfig, ports: Mapping[str, int]
 ) -> tuple[Endpoint, ...]:
-    """The advertised endpoints.
+    """Returns the advertised endpoints, and the inter-broker one again as `INTER_BROKER_ENDPOINT`.
 
-    As in Kafka, a wildcard listener advertises this machine's name, since `localhost` would misdirect remote
-    clients. `ports` maps listener names to bound ports.
+    As in Kafka, a wildcard listener advertises this machine's name, since `localhost` would
+    misdirect remote clients. `ports` maps listener names to bound ports.
     """
     own_name = ""
     if any(not listener.host for listener in config.advertised_listeners):

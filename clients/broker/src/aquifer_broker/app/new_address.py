@@ -28,17 +28,25 @@ async def wait_for_dns_caches(
     view: ClusterView,
     roster: Callable[[], Awaitable[Sequence[Replica] | None]],
 ) -> list[str]:
-    """Waits if this broker's name may have moved, but only while other brokers run.
+    """Waits for DNS caches to expire if this broker's host name may point to a new address.
 
-    It returns the name and its addresses on this machine, each with the port. The roster must keep
-    them for the next start. It judges by the inter-broker listener, because other listeners' names
-    may resolve only where their clients are.
+    It waits only while other brokers run. It judges by the inter-broker listener, because other
+    listeners' names may resolve only where their clients are.
+
+    Args:
+        roster: Reads the metadata service's list of processes, with the addresses that each
+            reported. It returns None if the list cannot be read.
+
+    Returns:
+        The host name and then its IP addresses on this machine, each with the port. The caller must
+            report them to the roster, for the next start. The list is empty if the host is an IP
+            address.
     """
     listeners = {listener.name: listener for listener in config.advertised_listeners}
     listener = listeners.get(config.security.inter_broker.name, config.advertised_listeners[0])
     host = listener.host or await asyncio.to_thread(socket.getfqdn)
     with suppress(ValueError):
-        ip_address(host)
+        ip_address(host)  # Raises for a host name.
         return []
 
     def is_alone() -> bool:
@@ -47,21 +55,25 @@ async def wait_for_dns_caches(
     name, wait_ms = f"{host}:{listener.port}", config.values["aquifer.advertised.dns.cache.ms"]
 
     async def has_moved() -> bool:
-        own, is_known = await _own_addresses(host), config.node_id in view.brokers
-        if own and all(ip_address(address).is_loopback for address in own):
+        """Whether DNS caches may still hold another address for the name. In doubt, they may."""
+        own_ips, has_run_before = await _own_addresses(host), config.node_id in view.brokers
+        if own_ips and all(ip_address(address).is_loopback for address in own_ips):
             return False
         if (replicas := await roster()) is None:
             return True
         # A stateless broker has a new id, so only the name identifies its predecessor.
-        former = [replica for replica in replicas if name in replica.addresses]
-        last = min(former, key=lambda replica: replica.reported_ago_ms, default=None)
-        if last and (addresses := last.addresses[last.addresses.index(name) + 1 :]):
-            hosts = (address.rpartition(":")[0].strip("[]") for address in addresses)
-            is_forgotten = bool(own) and last.reported_ago_ms > 2 * wait_ms
-            return not (is_forgotten or any(map(_is_own, hosts)))
-        if own:
+        predecessors = [replica for replica in replicas if name in replica.addresses]
+        predecessor = min(predecessors, key=lambda replica: replica.reported_ago_ms, default=None)
+        # The predecessor's IP addresses follow its name, as in this function's result.
+        if predecessor and (
+            former_addresses := predecessor.addresses[predecessor.addresses.index(name) + 1 :]
+        ):
+            hosts = (address.rpartition(":")[0].strip("[]") for address in former_addresses)
+            have_caches_expired = bool(own_ips) and predecessor.reported_ago_ms > 2 * wait_ms
+            return not (have_caches_expired or any(map(_is_own, hosts)))
+        if own_ips:
             # The roster has no former address, so a broker that has run before may have moved.
-            return is_known
+            return has_run_before
         return await leads_nowhere(host, listener.port, _ANSWER_S)
 
     if wait_ms and not is_alone() and await has_moved():
@@ -72,6 +84,7 @@ async def wait_for_dns_caches(
 
 
 async def _own_addresses(host: str) -> set[str]:
+    """Returns those IP addresses of `host` that belong to this machine; none if the lookup fails."""
     with suppress(OSError, UnicodeError):
         async with asyncio.timeout(_ANSWER_S):
             found = await asyncio.get_running_loop().getaddrinfo(host, None)
@@ -80,6 +93,7 @@ async def _own_addresses(host: str) -> set[str]:
 
 
 def _is_own(address: str) -> bool:
+    """Whether an IP address belongs to this machine, which is so if a socket can be bound to it."""
     with suppress(OSError, ValueError):
         family = socket.AF_INET if ip_address(address).version == 4 else socket.AF_INET6
         with socket.socket(family) as bound:
