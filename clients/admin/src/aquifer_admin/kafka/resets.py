@@ -52,7 +52,15 @@ class Reset:
 
 
 async def group_to_reset(cluster: KafkaCluster, group_id: str, create: NewGroup | None) -> Group:
-    """The existing group, or with `create` one that `apply_reset` will create."""
+    """Returns the group whose offsets are to be reset.
+
+    If the group does not exist and `create` names a kind of group, returns an empty group of that
+    kind, which `apply_reset` will create.
+
+    Raises:
+        RemoteResourceNotFoundError: The group does not exist, and `create` is None.
+        InvalidRequestError: The group exists, but as another kind than `create` names.
+    """
     group = (await read_groups(cluster, [group_id]))[group_id]
     if isinstance(group, RemoteResourceNotFoundError):
         if create is None:
@@ -83,11 +91,13 @@ async def partitions_to_reset(
 async def plan_reset(
     cluster: KafkaCluster, group: Group, partitions: Collection[PartitionKey], target: Target
 ) -> list[Reset]:
-    """Works out the new offsets, and changes nothing.
+    """Returns the reset of each partition, and changes nothing.
+
+    A new offset that would be outside the log is clamped to the nearer end of the log.
 
     Raises:
-        AquiferError: the offsets of a partition are unavailable.
-        InvalidRequestError: there is no offset to shift.
+        AquiferError: The offsets of a partition are unavailable.
+        InvalidRequestError: The target is a shift, and the group has no offset in the partitions.
     """
     starts = whole(await cluster.offsets(partitions, EARLIEST))
     ends = whole(await cluster.offsets(partitions, LATEST))
@@ -97,11 +107,16 @@ async def plan_reset(
     elif target.shift is not None:
         wanted = {key: offset + target.shift for key, offset in group.offsets.items()}
     elif target.timestamp_ms is None or target.timestamp_ms < 0:
+        # `EARLIEST` and `LATEST` are negative timestamps.
         wanted = starts if target.timestamp_ms == EARLIEST else ends
     else:
-        found = whole(await cluster.offsets(partitions, target.timestamp_ms))
+        at_timestamp = whole(await cluster.offsets(partitions, target.timestamp_ms))
         # The ends were read first, so a record that arrives during the search is not skipped.
-        wanted = {key: ends[key] if at < 0 else min(at, ends[key]) for key, at in found.items()}
+        # A negative offset means that no record is at or after the timestamp.
+        wanted = {
+            key: ends[key] if found_offset < 0 else min(found_offset, ends[key])
+            for key, found_offset in at_timestamp.items()
+        }
     if wanted.keys().isdisjoint(partitions):
         raise InvalidRequestError(
             f"{group_subject(group.group_id)} has no offset to shift there; use a --to option"

@@ -35,7 +35,12 @@ class Batch(NamedTuple):
 
 
 class Pace:
-    """Keeps all reads that share it to a rate; 0 is no limit."""
+    """Limits the combined rate of the reads that share it. A rate of 0 means no limit.
+
+    Attributes:
+        max_bytes: The size of one fetch: a quarter of a second's bytes, between 4 KiB and
+            `_FETCH_BYTES`.
+    """
 
     def __init__(self, bytes_per_second: int = 0) -> None:
         self.max_bytes: Final = (
@@ -44,25 +49,27 @@ class Pace:
             else _FETCH_BYTES
         )
         self._rate = bytes_per_second
-        self._free_s = 0.0
+        self._next_read_at_s = 0.0
 
     async def charge(self, size_bytes: int) -> None:
-        """Waits for the time that a read has used."""
+        """Counts the bytes of a read, and sleeps until the rate allows the next read."""
         if self._rate:
             now_s = asyncio.get_running_loop().time()
-            self._free_s = max(self._free_s, now_s) + size_bytes / self._rate
-            await asyncio.sleep(self._free_s - now_s)
+            self._next_read_at_s = max(self._next_read_at_s, now_s) + size_bytes / self._rate
+            await asyncio.sleep(self._next_read_at_s - now_s)
 
 
 def keep_to_quotas(cluster: KafkaCluster) -> None:
-    """Makes a cluster's requests wait while it throttles them, and repeats a fetch that got only the time to wait.
+    """Replaces `cluster.ask` with a version that waits while a broker throttles the client.
 
-    A broker does not read a throttled connection, so requests take turns, and their timeouts begin after the wait.
+    A throttled fetch that returned no records is repeated, up to `_MAX_THROTTLED` times. A broker
+    does not read a throttled connection, so the requests to each broker are sent one at a time, and
+    their timeouts begin after the wait.
     """
-    ask, turns = cluster.ask, KeyedLocks[Address]()
+    ask, broker_locks = cluster.ask, KeyedLocks[Address]()
 
     async def ask_in_turn(address: Address, request: str, **fields: Any) -> Any:
-        async with turns.hold(address):
+        async with broker_locks.hold(address):
             for _ in range(_MAX_THROTTLED):
                 response = await ask(address, request, **fields)
                 if not (throttle := getattr(response, "throttle_time", None)):
@@ -78,7 +85,12 @@ def keep_to_quotas(cluster: KafkaCluster) -> None:
 
 
 class Cursor:
-    """A position in a partition."""
+    """Reads the batches in a range of offsets of one partition, with `read_committed` fetches.
+
+    `_offset` is the next offset to fetch and `_end` the exclusive end of the range. `_batches`
+    holds the batches that were fetched and not returned yet, and `_max_timestamp_ms` the highest
+    timestamp that was fetched.
+    """
 
     def __init__(
         self,
@@ -91,7 +103,7 @@ class Cursor:
     ) -> None:
         self._is_compacted = is_compacted
         self._pace = pace or Pace()
-        self._wait_s, self._timestamp_ms = _FIRST_WAIT_S, -1
+        self._wait_s, self._max_timestamp_ms = _FIRST_WAIT_S, -1
         self._cluster = cluster
         self._topic_id = topic.topic_id
         self._key = (topic.name, number)
@@ -99,34 +111,39 @@ class Cursor:
         self._offset = self._end = 0
 
     async def listed(self, timestamp: int) -> int:
-        """Lists the `EARLIEST` offset, or with `LATEST` the last stable one."""
+        """Returns the offset that ListOffsets gives for a timestamp, `EARLIEST` or `LATEST`.
+
+        `LATEST` gives the last stable offset.
+        """
         return whole(await self._cluster.offsets([self._key], timestamp, committed=True))[self._key]
 
     def seek(self, offsets: range) -> None:
-        """Chooses the offsets to read. The first and the last batch may have others too."""
+        """Sets the offsets to read. The first and last batches may extend beyond them."""
         self._batches.clear()
         self._offset, self._end = offsets.start, offsets.stop
 
     async def next(self) -> Batch | None:
-        """Returns the next batch, or None at the end.
+        """Returns the next batch, or None at the end of the range.
 
         Raises:
-            ExpiredError: The log start has passed the position.
-            UnavailableError: The broker returns nothing until the timeout, and does not show that it has nothing.
+            ExpiredError: The log start has passed the next offset to read.
+            UnavailableError: Fetches return nothing until the timeout, and compaction does not
+                explain it.
         """
         loop, timeout_s = asyncio.get_running_loop(), self._cluster.timeout_s
         deadline_s = loop.time() + timeout_s
         while not self._batches and self._offset < self._end:
-            before = self._offset
+            offset_before = self._offset
             fetched = whole(await self._cluster.at_leaders([self._key], self._fetch))[self._key]
             self._take(fetched)
             await self._pace.charge(len(fetched.records or b""))
-            if self._offset > before:
+            if self._offset > offset_before:
                 deadline_s = loop.time() + timeout_s
             elif loop.time() < deadline_s:
-                # Some releases of Kafka cancel a read from the bucket when the wait is over.
+                # Some releases of Kafka cancel a read from the bucket when the fetch's maximum
+                # wait is over, so the next fetch waits longer.
                 self._wait_s = max(_FIRST_WAIT_S, min(2 * self._wait_s, timeout_s / 2))
-            elif await self._is_emptied(fetched):
+            elif await self._is_rest_compacted_away(fetched):
                 self._offset = self._end
             else:
                 offsets = offsets_text(range(self._offset, self._end))
@@ -136,28 +153,38 @@ class Cursor:
                 )
         return self._batches.popleft() if self._batches else None
 
-    async def _is_emptied(self, fetched: Any) -> bool:
-        """Whether compaction has removed the rest.
+    async def _is_rest_compacted_away(self, fetched: Any) -> bool:
+        """Whether compaction has removed every record in the unread part of the range.
 
-        Searches by time, which take another way through the broker, must not find a record there.
+        An empty fetch does not prove that, so two ListOffsets searches by time, which take another
+        path through the broker, must also find no record there.
         """
         if not self._is_compacted or fetched.last_stable_offset < self._end:
             return False
         found = [
-            await self.listed(timestamp) for timestamp in (self._timestamp_ms + 1, MAX_TIMESTAMP)
+            await self.listed(timestamp)
+            for timestamp in (self._max_timestamp_ms + 1, MAX_TIMESTAMP)
         ]
         return not any(self._offset <= offset < self._end for offset in found)
 
     async def _fetch(self, leader: Address, _: list[PartitionKey]) -> Results[PartitionKey, Any]:
+        """Fetches from the leader, or from the read replica that the leader prefers.
+
+        Returns the partition's part of the response, or its error, under the partition's key.
+        `OFFSET_OUT_OF_RANGE` is left in the response for the caller to handle. Returns an empty
+        result if no broker has served the fetch.
+        """
         (name, number), row = self._key, await self._fetch_at(leader)
         if row and not row.records and row.preferred_read_replica >= 0:
             replica = self._cluster.brokers.get(row.preferred_read_replica)
             row = await self._fetch_at(replica) if replica else None
         if row and row.error_code and row.error_code != KafkaError.OFFSET_OUT_OF_RANGE:
             return {self._key: refusal(f"{name}-{number}", row.error_code)}
-        return {self._key: row} if row and (row.records or row.preferred_read_replica < 0) else {}
+        is_served = row and (row.records or row.preferred_read_replica < 0)
+        return {self._key: row} if is_served else {}
 
     async def _fetch_at(self, address: Address) -> Any:
+        """Fetches at the current offset from one broker, and returns the partition's response."""
         name, number = self._key
         partition = KafkaPartition(name, number, self._topic_id)
         fetched = await fetch(
@@ -172,26 +199,34 @@ class Cursor:
         return fetched.rows.get(partition)
 
     def _take(self, fetched: Any) -> None:
+        """Queues the fetched batches that have records in the range, and advances the offset.
+
+        Each batch is marked as aborted or not, in the way that Kafka's consumer decides it.
+
+        Raises:
+            ExpiredError: The fetch failed. `_fetch` passes on only `OFFSET_OUT_OF_RANGE`.
+        """
         if fetched.error_code:
             name, number = self._key
             raise ExpiredError(f"{name}-{number} has no offset {self._offset}; repeat the command")
-        pending = sorted(
+        # The order is descending, so that `pop` returns the transaction that begins first.
+        upcoming_aborts = sorted(
             ((row.first_offset, row.producer_id) for row in fetched.aborted_transactions or ()),
             reverse=True,
         )
-        aborting: set[int] = set()
+        aborted_producers: set[int] = set()
         for batch in iter_batches(fetched.records or b""):
-            while pending and pending[-1][0] <= batch.last_offset:
-                aborting.add(pending.pop()[1])
+            while upcoming_aborts and upcoming_aborts[-1][0] <= batch.last_offset:
+                aborted_producers.add(upcoming_aborts.pop()[1])
             if batch.is_control:
-                aborting.discard(batch.producer_id)
+                aborted_producers.discard(batch.producer_id)
             if (
                 batch.record_count
                 and batch.base_offset < self._end
                 and batch.last_offset >= self._offset
             ):
                 validate_crc(batch)
-                is_aborted = batch.is_transactional and batch.producer_id in aborting
+                is_aborted = batch.is_transactional and batch.producer_id in aborted_producers
                 self._batches.append(Batch(batch, is_aborted))
             self._offset = max(self._offset, batch.next_offset)
-            self._timestamp_ms = max(self._timestamp_ms, batch.max_timestamp_ms)
+            self._max_timestamp_ms = max(self._max_timestamp_ms, batch.max_timestamp_ms)

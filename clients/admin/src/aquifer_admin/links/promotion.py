@@ -1,4 +1,11 @@
-"""Asks a link's manager to catch up, for a dry run or for a promotion, and finds out how that has ended."""
+"""Drives the promotion of a link's topics, or a dry run of it, and reports the result.
+
+A link copies topics from a source cluster. A promotion seals the copies, which ends the copying for
+good, and then makes them writable. The manager service does the work, for as long as this command
+repeats its request to the metadata service; a request that is not repeated expires. The manager
+answers with a review, whose items form the checklist of what holds up the promotion. An item that
+`is_passing` ends by itself. A fence is an ACL that denies writes to a topic at the source.
+"""
 
 import asyncio
 import math
@@ -39,13 +46,15 @@ _State = pb.PromoteLinkResponse
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """How a promotion or a dry run has ended.
+    """The result of a promotion or of a dry run.
 
     Attributes:
-        outcome: The topics are `promoted` if they take writes, and `final` if they will and nothing can stop that.
+        outcome: `promoted` if the topics accept writes, and `final` if they will and nothing can
+            stop that.
         blockers: What stands in the way of the next outcome.
-        checklist: The open items; None if the manager has not come to check.
-        left_behind: What only the source has of the promoted topics; None if the source could not be read.
+        checklist: The open items; None if the manager has not reviewed the topics.
+        left_behind: The records of the promoted topics that only the source has; None if the source
+            could not be read.
         is_interrupted: The user or a signal has ended the wait.
     """
 
@@ -57,10 +66,10 @@ class Result:
 
 
 def chosen_topics(status: LinkStatus, names: Sequence[str]) -> list[str]:
-    """Returns the named topics, or all of the link's.
+    """Returns the named topics, sorted, or all of the link's topics if `names` is empty.
 
     Raises:
-        InvalidRequestError: One has no copy, or the link has no topic.
+        InvalidRequestError: The link has no copy of one of the topics, or has no topic at all.
     """
     see = f"see `aquifer link status {shell_arguments(status.name)}`"
     copied = {row.topic for row in status.topics if row.state != "refused"}
@@ -76,7 +85,10 @@ def chosen_topics(status: LinkStatus, names: Sequence[str]) -> list[str]:
 
 
 class Promoter:
-    """The steps of one command for some topics of a link."""
+    """Runs the steps of one command, such as a dry run or a promotion, for some topics of a link.
+
+    `_state` is the latest response to a request.
+    """
 
     def __init__(
         self,
@@ -89,9 +101,13 @@ class Promoter:
         timeout_s: float,
         on_wait: Callable[[Sequence[str]], None] = lambda _: None,
     ) -> None:
-        """`timeout_s` bounds the look at the source of promoted topics.
+        """Prepares the steps without sending a request.
 
-        `on_wait` gets the blockers after each poll that has not ended a wait.
+        Args:
+            accepted: The kinds of checklist item that do not hold up the promotion.
+            wait_s: The value of `--wait`. With None, a wait lasts as long as the lag keeps falling.
+            timeout_s: Limits the wait for a comparison of promoted topics with the source.
+            on_wait: Receives the blockers after each poll that does not end a wait.
         """
         self._metadata = metadata
         self._status = status
@@ -104,14 +120,17 @@ class Promoter:
         self._now_s = asyncio.get_running_loop().time
 
     async def catch_up(self, for_s: float = 0) -> Result:
-        """Waits until the copies have what the source has now, and keeps them close to it for a
-        time. It decides nothing.
+        """Waits until the copies have the records that the source has at the start of the wait.
+
+        It repeats that for `for_s` seconds, which keeps the copies close to the source, and
+        promotes nothing. It returns early if something blocks the copying, or if the topics are
+        already writable.
         """
         until_s = self._now_s() + for_s
 
         def is_over(state: _State) -> bool:
-            has_hope = any(item.is_passing for item in state.review.items)
-            return state.done or (state.HasField("review") and not has_hope)
+            may_clear_by_itself = any(item.is_passing for item in state.review.items)
+            return state.done or (state.HasField("review") and not may_clear_by_itself)
 
         while True:
             result = await self._review(is_over, self._wait_s, only_copies=True)
@@ -123,40 +142,43 @@ class Promoter:
     async def dry_run(self) -> Result:
         """Lets the copies catch up, and returns the checklist.
 
-        With a time to wait, it waits that long for the items to close.
+        With `wait_s`, it waits up to that long for the checklist to become empty. Otherwise it
+        waits only while an item may clear by itself. Items about new records or group members count
+        as such for the first `_SETTLING_S`.
         """
-        settled_s = self._now_s() + _SETTLING_S
+        settled_at_s = self._now_s() + _SETTLING_S
 
         def is_over(state: _State) -> bool:
             items = state.review.items
-            has_hope = any(
+            may_clear_by_itself = any(
                 item.is_passing
-                or (item.kind in (Check.RECORDS, Check.MEMBERS) and self._now_s() < settled_s)
+                or (item.kind in (Check.RECORDS, Check.MEMBERS) and self._now_s() < settled_at_s)
                 for item in items
             )
-            return state.HasField("review") and not (items if self._wait_s else has_hope)
+            return state.HasField("review") and not (items if self._wait_s else may_clear_by_itself)
 
         return await self._review(is_over, self._wait_s)
 
     async def await_readiness(self, *, will_fence: bool) -> Result:
-        """Waits until a promotion could seal the topics.
+        """Waits until a promotion could seal the topics, and returns the checklist.
 
-        Records and transactions do not count if a fence is going to stop the producers.
+        The result has no blockers if the topics are ready. With `will_fence`, items about records
+        and transactions are ignored, because the fence is going to stop the producers.
         """
-        later = (Check.RECORDS, Check.TRANSACTIONS) if will_fence else ()
+        ignored_kinds = (Check.RECORDS, Check.TRANSACTIONS) if will_fence else ()
 
         def is_ready(state: _State) -> bool:
             return state.HasField("review") and all(
-                item.kind in later for item in state.review.items
+                item.kind in ignored_kinds for item in state.review.items
             )
 
         result = await self._review(
             lambda state: is_ready(state) or self._is_stuck(state), self._wait_s
         )
-        is_open = result.checklist is None or any(
-            item.kind not in later for item in result.checklist
+        is_blocked = result.checklist is None or any(
+            item.kind not in ignored_kinds for item in result.checklist
         )
-        return result if is_open else replace(result, blockers=())
+        return result if is_blocked else replace(result, blockers=())
 
     async def look_at_source(self) -> Result:
         """Has the manager compare promoted topics with their source now."""
@@ -165,78 +187,106 @@ class Promoter:
     async def promote(
         self, *, force: bool, source: KafkaCluster | None, has_word: bool = False
     ) -> Result:
-        """Promotes the topics. Unless they are sealed, the request is withdrawn in the end, also
-        after an error or a cancellation.
+        """Promotes the topics, and returns how far the promotion got.
+
+        Unless the topics are sealed, the request is withdrawn in the end, also after an error or a
+        cancellation. A cancellation is not raised: the result reports it if the topics are not
+        sealed.
 
         Args:
-            source: Given if writes to the topics are to be denied there. Those that are not
-                promoted take writes again in the end.
-            has_word: The operator has said that the clients have stopped.
+            force: Promotes whatever has been copied, even without the source.
+            source: The source cluster, if the topics are to be fenced there first. The fences of
+                topics that are not promoted are lifted in the end.
+            has_word: The operator has stated that the clients have stopped.
         """
-        name, chosen_id = self._status.name, uuid.uuid4().hex
+        name, promotion_id = self._status.name, uuid.uuid4().hex
         request = pb.Promotion(
-            id=chosen_id,
+            id=promotion_id,
             topics=self._topics,
             force=force,
             accepted=self._accepted,
             expects_no_writes=has_word or bool(source),
         )
-        # Fences change only under this request, so that no command lifts one on which another relies.
-        holding = pb.Promotion(id=chosen_id, topics=self._topics, is_holding=True)
+        # This request only keeps other promotions out. Fences change only while it is active, so
+        # that no command lifts a fence on which another command relies.
+        holding = pb.Promotion(id=promotion_id, topics=self._topics, is_holding=True)
         self._state, is_interrupted = _State(), False
         failure: AquiferError | None = None
-        own: set[str] = set()
+        fenced_topics: set[str] = set()
         try:
             if source:
                 await self._poll(holding, lambda _: True, self._wait_s)
-                await self._fence(source, own, holding)
+                await self._fence(source, fenced_topics, holding)
             await self._poll(
-                request, lambda state: state.done or self._is_stuck(state), self._wait_s
+                request,
+                lambda polled_state: polled_state.done or self._is_stuck(polled_state),
+                self._wait_s,
             )
             if self._state.done and not force:
+                # A review after the promotion shows whether records were left at the source.
                 await self._poll(
-                    request, lambda state: state.review.is_after_promotion, self._timeout_s
+                    request,
+                    lambda polled_state: polled_state.review.is_after_promotion,
+                    self._timeout_s,
                 )
         except asyncio.CancelledError:
             is_interrupted = True
         except AquiferError as error:
             failure = error
-        last = state = self._state
-        is_holding = bool(own) and len(state.promoted) < len(self._topics)
+        # `last` becomes the response to the closing request below, if that request succeeds.
+        last = polled_state = self._state
+        must_lift_fences = bool(fenced_topics) and len(polled_state.promoted) < len(self._topics)
         try:
             last = await self._metadata.promote_link(
-                name=name, promotion=holding if is_holding else request, withdraw=not is_holding
+                name=name,
+                promotion=holding if must_lift_fences else request,
+                withdraw=not must_lift_fences,
             )
         except AquiferError as error:
-            if len(state.promoted) < len(self._topics):  # Otherwise it lapses.
-                left = " and writes to the source may still be denied" if own else ""
+            # If all topics are sealed, the error is harmless: the request expires by itself.
+            if len(polled_state.promoted) < len(self._topics):
+                fence_warning = (
+                    " and writes to the source may still be denied" if fenced_topics else ""
+                )
                 raise extended(
-                    failure or error, f"the topics may have been promoted{left}; repeat the command"
+                    failure or error,
+                    f"the topics may have been promoted{fence_warning}; repeat the command",
                 ) from error
-        if source and is_holding:
+        if source and must_lift_fences:
             try:
-                await self._lift(source, own - {topic.name for topic in last.promoted})
+                await self._lift(source, fenced_topics - {topic.name for topic in last.promoted})
             finally:
                 await self._withdraw(holding)
         if len(last.promoted) == len(self._topics):
-            return _final(state if state.done else last, is_forced=force)
+            return _final(polled_state if polled_state.done else last, is_forced=force)
         if failure is not None:
             raise extended(failure, "nothing was promoted") from failure
-        blockers = ["the command was interrupted"] if is_interrupted else state.blockers
-        return replace(_reviewed(state), blockers=list(blockers), is_interrupted=is_interrupted)
+        blockers = ["the command was interrupted"] if is_interrupted else polled_state.blockers
+        return replace(
+            _reviewed(polled_state), blockers=list(blockers), is_interrupted=is_interrupted
+        )
 
-    async def _fence(self, source: KafkaCluster, own: set[str], holding: pb.Promotion) -> None:
-        """Denies writes at the source.
+    async def _fence(
+        self, source: KafkaCluster, fenced_topics: set[str], holding: pb.Promotion
+    ) -> None:
+        """Denies writes to the topics at the source, and waits until all its brokers know of that.
 
-        `own` gets the topics whose fences are to go without a promotion, also those that an earlier
-        command has left.
+        The fences are recorded in metadata and in the bucket before their ACLs are created.
+
+        Args:
+            fenced_topics: Receives the topics whose fences must be lifted if they are not promoted,
+                including fences that an earlier command has left.
+            holding: The request that keeps other promotions out. It is renewed during the wait for
+                the bucket.
         """
-        name, new = self._status.name, await fences.unfenced(source, self._topics)
-        earlier = set((await read_link(self._metadata, name)).fenced).intersection(self._topics)
-        own.update(new, earlier)
-        await self._metadata.record_fences(name=name, added=new)
+        name, unfenced = self._status.name, await fences.unfenced(source, self._topics)
+        fenced_earlier = set((await read_link(self._metadata, name)).fenced).intersection(
+            self._topics
+        )
+        fenced_topics.update(unfenced, fenced_earlier)
+        await self._metadata.record_fences(name=name, added=unfenced)
         deadline_s = self._now_s() + (self._wait_s or PATIENCE_S)
-        while not await fences.is_stored(self._metadata, name, new):
+        while not await fences.is_stored(self._metadata, name, unfenced):
             if self._now_s() >= deadline_s:
                 raise UnavailableError(
                     "the bucket has not recorded the fence; see `aquifer status`"
@@ -244,20 +294,25 @@ class Promoter:
             await asyncio.sleep(POLL_S)
             await self._poll(holding, lambda _: True, self._wait_s)
         try:
-            await create_acls(source, list(map(fence_of, new)))
+            await create_acls(source, list(map(fence_of, unfenced)))
         except PermissionDeniedError:
-            # Nor could this login lift one.
-            if await fences.unfenced(source, new) == new:
-                await self._metadata.record_fences(name=name, lifted=new)
-                own.clear()
+            # This login could not lift a fence either, so if no ACL was created, the record of
+            # the fences is removed here and the caller has nothing to lift.
+            if await fences.unfenced(source, unfenced) == unfenced:
+                await self._metadata.record_fences(name=name, lifted=unfenced)
+                fenced_topics.clear()
             raise
         await fences.await_everywhere(source, self._topics)
 
     def _is_stuck(self, state: _State) -> bool:
-        """Whether to give up early, while the clients are stopped, because waiting cannot help."""
+        """Whether to give up early, because an item needs an operator and no `--wait` was given.
+
+        The clients are stopped meanwhile, so a wait that cannot help only prolongs their outage.
+        """
         return not self._wait_s and any(item.kind in _NEEDS_OPERATOR for item in state.review.items)
 
     async def _lift(self, source: KafkaCluster, topics: Collection[str]) -> None:
+        """Lifts the topics' fences. If that fails, the error says how to lift them by hand."""
         try:
             await fences.lift(self._metadata, self._status.name, source, sorted(topics))
         except AquiferError as error:
@@ -270,6 +325,11 @@ class Promoter:
     async def _review(
         self, is_over: Callable[[_State], bool], wait_s: float | None, *, only_copies: bool = False
     ) -> Result:
+        """Asks the manager to review the topics until `is_over` holds, and returns the checklist.
+
+        A review lets the copies catch up and seals nothing. With `only_copies`, the manager only
+        catches up and checks nothing else. The request is withdrawn in the end.
+        """
         request = pb.Promotion(
             id=uuid.uuid4().hex,
             reviewed_topics=self._topics,
@@ -282,7 +342,7 @@ class Promoter:
             await self._withdraw(request)
 
     async def _withdraw(self, request: pb.Promotion) -> None:
-        with suppress(AquiferError):  # It lapses anyway.
+        with suppress(AquiferError):  # A request that is not repeated expires anyway.
             await self._metadata.promote_link(
                 name=self._status.name, promotion=request, withdraw=True
             )
@@ -290,9 +350,11 @@ class Promoter:
     async def _poll(
         self, request: pb.Promotion, is_over: Callable[[_State], bool], wait_s: float | None
     ) -> _State:
-        """Repeats a request until its state suffices or the time is up.
+        """Repeats a request until `is_over` accepts the response or time is up; returns the response.
 
-        The request of a command that was killed can be in the way at first.
+        The time limit is `wait_s`. If that is None, the limit is `PATIENCE_S` after the lag last
+        fell. A `ConcurrentUpdateError` is retried within the limit, because the request of a killed
+        command can still be active at first.
         """
         deadline_s, lowest_lag = (
             self._now_s() + (PATIENCE_S if wait_s is None else wait_s),
@@ -318,25 +380,27 @@ class Promoter:
 
 
 def _reviewed(state: _State) -> Result:
+    """Converts a response into the result for topics that the request has not changed."""
     if not state.HasField("review"):
         blockers = list(state.blockers) or [
             "no manager has looked at the source; see `aquifer status`"
         ]
         return Result(outcome="unchanged", blockers=blockers, left_behind=None)
     items = items_from_pb(state.review.items)
-    is_unread = any(item.kind == Check.LINK for item in items)
+    is_source_unreadable = any(item.kind == Check.LINK for item in items)
     return Result(
         outcome="unchanged",
         blockers=list(map(str, items)),
         checklist=items,
-        left_behind=list(state.review.left_behind) or (None if is_unread else ()),
+        left_behind=list(state.review.left_behind) or (None if is_source_unreadable else ()),
     )
 
 
 def _final(state: _State, *, is_forced: bool) -> Result:
-    """Returns the result of a promotion that cannot be undone.
+    """Returns the result of a promotion that has sealed all its topics and cannot be undone.
 
-    What a forced one has left behind is in its topics' notes instead.
+    For a forced promotion, `left_behind` is empty, because the topics' notes in the link's status
+    list those records.
     """
     left = _reviewed(state).left_behind if state.review.is_after_promotion else None
     return Result(

@@ -30,8 +30,8 @@ class Comparison:
 
     Attributes:
         start_offset, end_offset: The offsets that both sides have, and that were compared. The end is exclusive.
-        lag: The decided offsets that the source has beyond them.
-        difference: The first one that was found.
+        lag: The number of offsets from `end_offset` to the source's last stable offset.
+        difference: The first difference that was found, if any.
     """
 
     topic: str
@@ -45,7 +45,10 @@ class Comparison:
 async def list_ends(
     cluster: KafkaCluster, names: Collection[str], *, committed: bool
 ) -> dict[PartitionKey, int]:
-    """Lists the ends of the topics' logs. It omits those that cannot be read, which `compare_topics` reports."""
+    """Returns the end offset of each partition of the topics, or its last stable one if `committed`.
+
+    Partitions that cannot be read are omitted; `compare_topics` reports them.
+    """
     topics = (await cluster.topics(names)).values()
     keys = [key for topic in topics if isinstance(topic, Topic) for key in topic.partitions()]
     listed = await cluster.offsets(keys, LATEST, committed=committed)
@@ -63,27 +66,33 @@ async def compare_topics(
     bytes_per_second: int = 0,
     progress: Progress = unobserved,
 ) -> list[Comparison]:
-    """Compares every partition, or only the `last` offsets of each.
+    """Compares the topics' records at the source with their copies at `target`.
 
-    A copy must reach the offset that is `due`. The source may go on beyond that only for the topics in `copying`.
+    Returns a result for each partition, or one for a whole topic that cannot be described.
+
+    Args:
+        last: If given, only this many offsets at the end of each partition are compared.
+        copying: The topics that are not promoted. Only these may have more records at the source.
+        due: The end offset that the copy of each partition must have reached.
+        bytes_per_second: Limits the reads from the source; 0 means no limit.
     """
     results: list[Comparison] = []
     pace = Pace(bytes_per_second)
     pairs: list[tuple[Comparison, _Pair]] = []
     for name in names:
         try:
-            theirs, ours = await source.topic(name), await target.topic(name)
+            source_topic, target_topic = await source.topic(name), await target.topic(name)
             policy = (await target.topic_configs(name, "cleanup.policy")).get("cleanup.policy", "")
         except AquiferError as error:
             results.append(Comparison(topic=name, partition=None, difference=error.message))
             continue
-        for _, number in theirs.partitions():
-            results.append(result := Comparison(topic=name, partition=number))
-            if number in ours.leaders:
+        for _, partition in source_topic.partitions():
+            results.append(result := Comparison(topic=name, partition=partition))
+            if partition in target_topic.leaders:
                 is_compacted = "compact" in policy
                 cursors = (
-                    Cursor(source, theirs, number, is_compacted=is_compacted, pace=pace),
-                    Cursor(target, ours, number, is_compacted=is_compacted),
+                    Cursor(source, source_topic, partition, is_compacted=is_compacted, pace=pace),
+                    Cursor(target, target_topic, partition, is_compacted=is_compacted),
                 )
                 pairs.append((result, _Pair(cursors, is_compacted=is_compacted)))
             else:
@@ -108,10 +117,12 @@ async def compare_topics(
 
 
 class _Pair:
-    """A partition on both sides.
+    """Compares one partition at the source with its copy in this cluster.
 
-    Each side compacts by itself, so a compacted one must only have the same latest record for each
-    key.
+    Each cluster compacts independently, so a compacted partition must only have the same latest
+    record for each key. `_cursors` and `_latest` hold the source's first and the copy's second.
+    `_latest` maps the digest of each key to the offset of its latest record, and omits deleted
+    keys. `_offsets` is the range that is being read.
     """
 
     def __init__(self, cursors: tuple[Cursor, Cursor], *, is_compacted: bool) -> None:
@@ -121,13 +132,18 @@ class _Pair:
         self._latest: tuple[dict[bytes, int], dict[bytes, int]] = ({}, {})
 
     async def compare(self, result: Comparison, last: int | None) -> None:
+        """Compares the records that both clusters have, and stores the outcome in `result`.
+
+        If `last` is given, only that many offsets at the end are compared. If records expire during
+        the comparison, it starts again from the new log start.
+        """
         source, copy = self._cursors
-        copied, stable = await copy.listed(LATEST), await source.listed(LATEST)
-        end, start = min(copied, stable), -1
-        result.end_offset, result.lag = end, stable - end
+        copy_end, source_end = await copy.listed(LATEST), await source.listed(LATEST)
+        end, start = min(copy_end, source_end), -1  # -1 differs from every log start.
+        result.end_offset, result.lag = end, source_end - end
         try:
             while True:
-                before, start = (
+                previous_start, start = (
                     start,
                     max(await copy.listed(EARLIEST), await source.listed(EARLIEST)),
                 )
@@ -136,68 +152,87 @@ class _Pair:
                     result.difference = await self._difference(range(result.start_offset, end))
                     return
                 except ExpiredError:
-                    if start == before:
+                    if start == previous_start:
                         raise
         finally:
             self._latest = ({}, {})
 
     async def compare_bounds(self, result: Comparison, due: int, *, is_copying: bool) -> str | None:
-        """Looks for offsets that only one side has.
+        """Describes offsets at either end of the log that only one cluster has, or returns None.
 
-        Read the bounds at the copy first, because it follows its source.
+        `due` is the end offset that the copy must have reached, and `is_copying` says that the
+        topic is not promoted. The copy's bounds are read before the source's, because the copy
+        follows the source.
         """
         source, copy = self._cursors
-        start, end = await copy.listed(EARLIEST), await copy.listed(LATEST)
-        first, stable = await source.listed(EARLIEST), await source.listed(LATEST)
-        if is_copying and end > stable:
-            return f"the copy ends at offset {end}, and the source already at {stable}"
-        if is_copying and first < start:
-            return f"the copy starts at offset {start}, and the source already at {first}"
-        if (gone := range(first, min(start, stable))) and not result.topic.endswith(PURGED):
-            return f"offsets {offsets_text(gone)} are deleted here; if that is not wanted, see `aquifer trash list`"
-        if is_copying and max(first, result.end_offset) < due:
+        copy_start, copy_end = await copy.listed(EARLIEST), await copy.listed(LATEST)
+        source_start, source_end = await source.listed(EARLIEST), await source.listed(LATEST)
+        if is_copying and copy_end > source_end:
+            return f"the copy ends at offset {copy_end}, and the source already at {source_end}"
+        if is_copying and source_start < copy_start:
+            return (
+                f"the copy starts at offset {copy_start}, and the source already at {source_start}"
+            )
+        if (
+            deleted := range(source_start, min(copy_start, source_end))
+        ) and not result.topic.endswith(PURGED):
+            return f"offsets {offsets_text(deleted)} are deleted here; if that is not wanted, see `aquifer trash list`"
+        if is_copying and max(source_start, result.end_offset) < due:
             return f"offsets {offsets_text(range(result.end_offset, due))} have not arrived"
         if not is_copying and (result.lag or result.end_offset < due):
             return "the source has offsets that were not copied before the promotion"
         return None
 
     async def _difference(self, offsets: range) -> str | None:
+        """Reads `offsets` from both clusters, and describes the first difference or returns None."""
         source, copy = self._cursors
         self._offsets, self._latest = offsets, ({}, {})
         source.seek(offsets)
         copy.seek(offsets)
-        theirs, ours = await in_parallel([source.next(), copy.next()])
-        while theirs or ours:
+        next_source, next_copy = await in_parallel([source.next(), copy.next()])
+        while next_source or next_copy:
             # Compaction keeps the bounds of a batch, so batches pair up by their base offsets.
-            base_offset = min(batch.stored.base_offset for batch in (theirs, ours) if batch)
-            one, other = (
-                batch if batch and batch.stored.base_offset == base_offset else None
-                for batch in (theirs, ours)
+            base_offset = min(
+                batch.stored.base_offset for batch in (next_source, next_copy) if batch
             )
-            if difference := self._compare_batches(one, other):
+            source_batch, copy_batch = (
+                batch if batch and batch.stored.base_offset == base_offset else None
+                for batch in (next_source, next_copy)
+            )
+            if difference := self._compare_batches(source_batch, copy_batch):
                 return difference
-            theirs = await source.next() if one else theirs
-            ours = await copy.next() if other else ours
+            next_source = await source.next() if source_batch else next_source
+            next_copy = await copy.next() if copy_batch else next_copy
         return await self._key_difference()
 
-    def _compare_batches(self, theirs: Batch | None, ours: Batch | None) -> str | None:
-        if theirs and ours and theirs.is_aborted != ours.is_aborted:
-            return (
-                f"the transaction at offset {theirs.stored.base_offset} is aborted on only one side"
-            )
-        is_same = theirs and ours and theirs.stored.data.tobytes() == ours.stored.data.tobytes()
+    def _compare_batches(self, source_batch: Batch | None, copy_batch: Batch | None) -> str | None:
+        """Describes the first difference between two batches with one base offset, or returns None.
+
+        A batch is None if its cluster has none at that offset. In a compacted partition a missing
+        record is no difference; the keys' latest offsets are noted in `_latest` for a later
+        comparison instead.
+        """
+        if source_batch and copy_batch and source_batch.is_aborted != copy_batch.is_aborted:
+            return f"the transaction at offset {source_batch.stored.base_offset} is aborted on only one side"
+        is_same = (
+            source_batch
+            and copy_batch
+            and source_batch.stored.data.tobytes() == copy_batch.stored.data.tobytes()
+        )
         if is_same and not self._is_compacted:
             return None
-        original = {record.offset: record for record in self._records(theirs)}
-        copied = original if is_same else {record.offset: record for record in self._records(ours)}
+        original = {record.offset: record for record in self._records(source_batch)}
+        copied = (
+            original if is_same else {record.offset: record for record in self._records(copy_batch)}
+        )
         for offset in sorted(original.keys() | copied.keys()):
-            one, other = original.get(offset), copied.get(offset)
-            if one and other and one != other:
+            source_record, copy_record = original.get(offset), copied.get(offset)
+            if source_record and copy_record and source_record != copy_record:
                 return f"the records at offset {offset} differ"
-            if not self._is_compacted and not (one and other):
-                return f"only the {'source' if one else 'copy'} has offset {offset}"
+            if not self._is_compacted and not (source_record and copy_record):
+                return f"only the {'source' if source_record else 'copy'} has offset {offset}"
         for latest, batch, records in zip(
-            self._latest, (theirs, ours), (original, copied), strict=True
+            self._latest, (source_batch, copy_batch), (original, copied), strict=True
         ):
             if self._is_compacted and batch and _is_committed(batch):
                 for record in (record for record in records.values() if record.key is not None):
@@ -207,9 +242,13 @@ class _Pair:
         return None
 
     async def _key_difference(self) -> str | None:
-        """Compares the latest records. One that a later record on either side replaces may be gone already."""
-        theirs, ours = self._latest
-        differing = {key for key, _ in theirs.items() ^ ours.items()}
+        """Describes the first key whose latest record differs between the clusters, or returns None.
+
+        A key is excused if either cluster has a newer record for it after the compared range,
+        because compaction may already have removed the older record.
+        """
+        source_latest, copy_latest = self._latest
+        differing = {key for key, _ in source_latest.items() ^ copy_latest.items()}
         if not differing:
             return None
         end = self._offsets.stop
@@ -221,13 +260,13 @@ class _Pair:
                     differing.difference_update(map(_key, self._records(batch)))
         if not differing:
             return None
-        offset, side = min(
-            (latest[key], side)
+        offset, cursor_index = min(
+            (latest[key], cursor_index)
             for key in differing
-            for side, latest in enumerate(self._latest)
+            for cursor_index, latest in enumerate(self._latest)
             if key in latest
         )
-        return f"only at the {'copy' if side else 'source'} is offset {offset} the latest record of its key"
+        return f"only at the {'copy' if cursor_index else 'source'} is offset {offset} the latest record of its key"
 
     def _records(self, batch: Batch | None) -> Iterator[Record]:
         if batch is not None:

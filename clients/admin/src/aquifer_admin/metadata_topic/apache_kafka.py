@@ -1,6 +1,7 @@
 """Copies segment metadata between PostgreSQL and the metadata topic of an Apache Kafka cluster.
 
-Both directions may be repeated.
+The metadata topic is `__remote_log_metadata`. An import copies from it to PostgreSQL, and an export
+the other way. Both may be repeated. A `Move` is the writes that one segment needs.
 """
 
 from collections.abc import Mapping, Sequence
@@ -49,7 +50,10 @@ class Exported:
 
 
 async def broker_node_addresses(metadata: Metadata, kafka: MetadataTopic) -> list[str]:
-    """The addresses of the brokers if they are this metadata service's broker nodes; none for Apache Kafka."""
+    """Returns the brokers' addresses if `kafka` leads to this metadata service's broker nodes.
+
+    Returns an empty list for Apache Kafka.
+    """
     cluster_id, addresses = await in_thread(kafka.describe_cluster)
     snapshot = await metadata.snapshot()
     # The id alone is not enough: broker nodes can recover the cluster of an Apache Kafka.
@@ -67,25 +71,36 @@ async def import_segments(
     write: bool,
     storage: Storage | None = None,
 ) -> Imported:
-    """Brings PostgreSQL up to date for all topics or one, except for segments that Kafka would then delete."""
+    """Copies the segment metadata of one topic, or of all, from the metadata topic to PostgreSQL.
+
+    A segment that Kafka would delete as soon as it knew of it is refused. Without `write`, the
+    moves are only planned. `storage` is used to tell which segments another plugin wrote.
+    """
     partitions = await in_thread(kafka.user_partitions)
-    # Before the topic is read, so that a segment that expires meanwhile is not refused.
+    # The log starts are read before the metadata topic, so that a segment that expires meanwhile
+    # is not refused.
     log_starts = await in_thread(
         kafka.log_starts,
         [partition for partition in partitions if topic in (None, partition.topic)],
     )
-    read = await _read(kafka, topic, progress)
-    wanted = read.segments
-    present = await service.known_segments(metadata, set(map(partition_key, wanted.values())))
-    unknown = [segment for key, segment in wanted.items() if key not in present]
-    present |= await service.deleted_segments(metadata, unknown)
+    replayed = await _read(kafka, topic, progress)
+    in_kafka = replayed.segments
+    in_database = await service.known_segments(metadata, set(map(partition_key, in_kafka.values())))
+    unknown = [segment for key, segment in in_kafka.items() if key not in in_database]
+    in_database |= await service.deleted_segments(metadata, unknown)
     unsafe = safety.unsafe_to_import(
-        {key: segment for key, segment in wanted.items() if key not in present}, log_starts
+        {key: segment for key, segment in in_kafka.items() if key not in in_database}, log_starts
     )
     existing = {(partition.topic_id, partition.partition) for partition in partitions}
-    gone = [peak for peak in peaks_of_gone(wanted, read.finished) if peak.key[:2] in existing]
-    peaks = await service.higher_peaks(metadata, gone)
-    planned = plan({key: wanted[key] for key in wanted if key not in unsafe}, present, peaks)
+    # A peak is the highest copied offset of a leader epoch. It must be imported even if its
+    # segment is deleted. A segment's key is its topic id, partition and segment id.
+    deleted_peaks = [
+        peak for peak in peaks_of_gone(in_kafka, replayed.finished) if peak.key[:2] in existing
+    ]
+    peaks_to_record = await service.higher_peaks(metadata, deleted_peaks)
+    planned = plan(
+        {key: in_kafka[key] for key in in_kafka if key not in unsafe}, in_database, peaks_to_record
+    )
     refused = await service.write_moves(metadata, planned, progress, storage) if write else {}
     return Imported(moves=planned, refused=refused | {key[2]: text for key, text in unsafe.items()})
 
@@ -99,37 +114,41 @@ async def export_segments(
     replication_factor: int,
     write: bool,
 ) -> Exported:
-    """Creates the metadata topic if needed, brings it up to date for all topics or one, and checks
-    whether Kafka can rely on it.
+    """Copies the segment metadata of one topic, or of all, from PostgreSQL to the metadata topic.
+
+    It creates the metadata topic if needed. Without `write`, the moves are only planned. The result
+    also names the topics that could lose records if Kafka switched to its own metadata manager.
     """
     if write:
         await in_thread(kafka.create, replication_factor)
     existing = await in_thread(kafka.user_partitions, topic)
-    # Before the segments are read, so that these are final for a topic whose copying is off.
+    # This is read before the segments, so that the segments of a topic whose copying is off are
+    # known to be complete.
     is_copying = await in_thread(kafka.tiered_topics, {partition.topic for partition in existing})
-    wanted = await service.known_segments(metadata, existing)
+    in_database = await service.known_segments(metadata, existing)
     try:
-        present = (await _read(kafka, topic, progress)).segments
+        in_kafka = (await _read(kafka, topic, progress)).segments
     except RemoteResourceNotFoundError:
-        present = {}
-    gone = [segment for key, segment in present.items() if key not in wanted]
-    wanted |= await service.deleted_segments(metadata, gone)
-    planned = plan(wanted, present)
+        in_kafka = {}
+    only_in_kafka = [segment for key, segment in in_kafka.items() if key not in in_database]
+    in_database |= await service.deleted_segments(metadata, only_in_kafka)
+    planned = plan(in_database, in_kafka)
     if write:
         records = [
             record for moves in planned.values() for move in moves for record in move.records()
         ]
         await in_thread(kafka.write, records, progress("writing records", len(records)))
-    paused = [partition for partition in existing if is_copying.get(partition.topic) is False]
-    local_starts = await safety.read_local_starts(kafka.properties, paused, kafka.timeout_s)
-    log_starts = await in_thread(kafka.log_starts, paused)
-    gaps = safety.unsafe_to_switch(merged(wanted, present), log_starts, local_starts or {})
+    not_copying = [partition for partition in existing if is_copying.get(partition.topic) is False]
+    local_starts = await safety.read_local_starts(kafka.properties, not_copying, kafka.timeout_s)
+    log_starts = await in_thread(kafka.log_starts, not_copying)
+    gaps = safety.unsafe_to_switch(merged(in_database, in_kafka), log_starts, local_starts or {})
     unsafe = [(name, safety.COPYING_IS_ON) for name, is_on in is_copying.items() if is_on]
     unsafe += [(where.topic, text) for where, text in gaps.items()]
     return Exported(moves=planned, unsafe=unsafe, compared_local_logs=local_starts is not None)
 
 
 async def _read(kafka: MetadataTopic, topic: str | None, progress: Progress) -> ReplayedMetadata:
+    """Replays the metadata topic, and returns the segments of `topic`, or of all topics for None."""
     read = fold(await in_thread(kafka.read, progress("reading the topic", None)))
     segments = {
         key: segment
