@@ -1,7 +1,8 @@
-"""Moves a cluster of broker nodes between PostgreSQL and its metadata topic.
+"""Moves the segment metadata of broker nodes between PostgreSQL and their metadata topic.
 
-The source is closed to writes, copied and counted, and only then is the cluster switched. An
-interrupted move can be repeated.
+An export moves it to the topic, and an import to PostgreSQL. The source is closed to writes, copied
+and counted, and only then is the cluster switched. An interrupted move can be repeated. `tip` is a
+user partition (a `TopicIdPartition`), and a `CommandLog` reads and writes the topic.
 """
 
 import asyncio
@@ -31,13 +32,21 @@ from aquifer_admin.services.metadata import Metadata
 
 
 class ClusterMove:
-    """Moves the broker nodes' segment metadata. Both directions return the number of segments to move, by partition."""
+    """Moves the broker nodes' segment metadata.
+
+    Both directions return the number of segments to move, by partition. Without `write`, they only
+    count.
+    """
 
     def __init__(
         self, metadata: Metadata, client: Mapping[str, str], topic: Mapping[str, object]
     ) -> None:
-        """`client` has `bootstrap.servers` and security properties, and `topic` the topic-based
-        manager's `topic.*` settings; None is the default.
+        """Builds the configuration for access to the metadata topic.
+
+        Args:
+            client: `bootstrap.servers` and security properties.
+            topic: The topic-based manager's `topic.*` settings, without that prefix. A value of
+                None selects the default.
         """
         self._metadata = metadata
         self._config = TopicManagerConfig.parse(
@@ -49,7 +58,11 @@ class ClusterMove:
         )
 
     async def to_topic(self, *, write: bool) -> dict[TopicIdPartition, int]:
-        """Export, switch the cluster, and clear the outdated copy in PostgreSQL."""
+        """Exports the segments, switches the cluster to the topic, and clears them in PostgreSQL.
+
+        If the cluster already uses the topic, only the clearing is repeated, and no counts are
+        returned.
+        """
         topic = await read_topic_in_use(self._metadata)
         counts: dict[TopicIdPartition, int] = {}
         if state_of(topic) is TopicState.IMPORTING:
@@ -64,14 +77,18 @@ class ClusterMove:
             for tip in await self._partitions():
                 counts[tip] = (await self._summary(tip)).segments
         if write and topic is not None:
+            # A request without segments removes the partition's segments from PostgreSQL.
             for tip in await self._partitions():
                 await self._metadata.replace_partition_metadata.send(
-                    _page(topic, TopicState.ACTIVE, tip)
+                    _replace_request(topic, TopicState.ACTIVE, tip)
                 )
         return counts
 
     async def to_postgresql(self, *, write: bool) -> dict[TopicIdPartition, int]:
-        """Import and switch the cluster. Also cancels an unfinished export."""
+        """Imports the segments, and switches the cluster to PostgreSQL.
+
+        If the topic has not become active yet, as in an unfinished export, it is only retired.
+        """
         if (topic := await read_topic_in_use(self._metadata)) is None:
             return {}
         if (state := state_of(topic)) in (TopicState.NEW, TopicState.EXPORTING):
@@ -84,6 +101,7 @@ class ClusterMove:
                 return counts
             await set_state(self._metadata, topic, TopicState.ACTIVE, TopicState.IMPORTING)
             log.state = TopicState.IMPORTING
+            # The topic rejects all commands after the seal, so the second count is final.
             await log.broadcast(topic, record_pb.COMMAND_KIND_SEAL)
             counts = await self._count(log)
             for tip in counts:
@@ -94,9 +112,14 @@ class ClusterMove:
         return counts
 
     async def _export(self) -> tuple[TopicInfo, dict[TopicIdPartition, int]]:
+        """Closes PostgreSQL to segment writes, copies all partitions to the topic, and activates it.
+
+        Returns the topic, and the number of exported segments by partition.
+        """
         await self._metadata.begin_metadata_export(topic=new_topic_to_pb(self._config.new_topic()))
         if (topic := await read_topic_in_use(self._metadata)) is None:
             raise ConcurrentUpdateError("the export was cancelled")
+        # Every replica of the metadata service must notice that PostgreSQL is closed to writes.
         await asyncio.sleep(STATE_CACHE_S)
         partitions = await self._partitions()
         async with CommandLog(self._metadata.channel, self._config, TopicState.EXPORTING) as log:
@@ -105,6 +128,7 @@ class ClusterMove:
                 tip: await self._export_partition(log, tip, partition.leader_epoch)
                 for tip, partition in partitions.items()
             }
+        # The checksum lets the metadata service detect a partition that changed during the export.
         checksum = sum(partition.version for partition in partitions.values()) % 2**63
         await set_state(self._metadata, topic, TopicState.EXPORTING, TopicState.ACTIVE, checksum)
         return topic, counts
@@ -112,6 +136,12 @@ class ClusterMove:
     async def _export_partition(
         self, log: CommandLog, tip: TopicIdPartition, leader_epoch: int
     ) -> int:
+        """Writes a partition's segments and then its offsets to the topic; returns the segment count.
+
+        Raises:
+            ConcurrentUpdateError: The topic then has another number of segments than PostgreSQL
+                had.
+        """
         summary, where = await self._summary(tip), convert.tip_to_pb(tip)
         pages = await self._metadata.list_remote_log_segments(topic_id_partition=where)
         segments = [segment for page in pages for segment in page.segments]
@@ -137,24 +167,30 @@ class ClusterMove:
     async def _import_partition(
         self, log: CommandLog, topic: TopicInfo, tip: TopicIdPartition
     ) -> None:
+        """Replaces a partition's offsets and segments in PostgreSQL with those in the topic."""
         send = self._metadata.replace_partition_metadata.send
         summary = await log.read(tip, PartitionView.summary)
-        request = _page(topic, TopicState.IMPORTING, tip)
+        request = _replace_request(topic, TopicState.IMPORTING, tip)
         request.highest_offsets.update(summary.highest_offsets)
         if summary.earliest_log_offset is not None:
             request.earliest_log_offset = summary.earliest_log_offset
+        # A request without segments removes the partition's old segments, and sets its offsets.
         await send(request)
         async for segments in log.pages(tip):
-            request = _page(topic, TopicState.IMPORTING, tip)
+            request = _replace_request(topic, TopicState.IMPORTING, tip)
             request.segments.extend(map(convert.segment_metadata_to_pb, segments))
             await send(request)
 
     async def _count(self, log: CommandLog) -> dict[TopicIdPartition, int]:
-        known = await self._partitions()
+        """Returns the number of segments in the metadata topic for each partition to import.
+
+        A partition that PostgreSQL knows is included even if it has no segments.
+        """
+        in_database = await self._partitions()
         topics = (await self._metadata.snapshot()).topics
         existing = {partition for topic in topics for partition in partitions_of(topic)}
-        counts = {tip: await _count_segments(log, tip) for tip in existing.union(known)}
-        return {tip: count for tip, count in counts.items() if count or tip in known}
+        counts = {tip: await _count_segments(log, tip) for tip in existing.union(in_database)}
+        return {tip: count for tip, count in counts.items() if count or tip in in_database}
 
     async def _partitions(self) -> dict[TopicIdPartition, pb.ListClusterPartitionsResponse]:
         listing = await self._metadata.list_cluster_partitions()
@@ -167,7 +203,10 @@ class ClusterMove:
 
 
 async def _count_segments(log: CommandLog, tip: TopicIdPartition) -> int:
-    """Counts a partition's segments in the topic. It outlasts the timeout for as long as the replay makes progress."""
+    """Returns the number of a partition's segments in the metadata topic.
+
+    A read that times out is repeated for as long as the replay of the topic makes progress.
+    """
     while True:
         before = log.records_read
         try:
@@ -177,7 +216,7 @@ async def _count_segments(log: CommandLog, tip: TopicIdPartition) -> int:
                 raise
 
 
-def _page(
+def _replace_request(
     topic: TopicInfo, state: TopicState, tip: TopicIdPartition
 ) -> pb.ReplacePartitionMetadataRequest:
     return pb.ReplacePartitionMetadataRequest(

@@ -32,7 +32,11 @@ _NO_LEADER: Final = "its leader did not report its offsets; repeat when the part
 def unsafe_to_import(
     segments: Mapping[SegmentKey, Segment], log_starts: Offsets
 ) -> dict[SegmentKey, str]:
-    """The finished segments that Kafka would or might delete as soon as it knew them, each with the reason."""
+    """Returns the reason for each finished segment that Kafka might delete once it is imported.
+
+    Kafka deletes a segment that ends below the log start. A segment is also unsafe if the log start
+    is unknown.
+    """
     refused = {}
     for key, segment in segments.items():
         if segment.state != FINISHED:
@@ -52,30 +56,36 @@ def unsafe_to_import(
 def unsafe_to_switch(
     segments: Iterable[Segment], log_starts: Offsets, local_starts: Offsets
 ) -> dict[PartitionKey, str]:
-    """The partitions of `log_starts` whose tiered offsets the segments do not cover, each with the reason."""
+    """Returns the reason for each partition that could lose records under Kafka's own manager.
+
+    A partition of `log_starts` is unsafe if the finished `segments` do not cover its tiered
+    offsets, or if its leader did not report its offsets. `local_starts` has the start of each local
+    log.
+    """
     finished: defaultdict[PartitionKey, list[Segment]] = defaultdict(list)
     for segment in segments:
         if segment.state == FINISHED:
             finished[partition_key(segment)].append(segment)
-    found = {}
+    reasons = {}
     for where, log_start in log_starts.items():
         local_start = local_starts.get(where, 0)
         if log_start is None or local_start is None:
-            found[where] = f"partition {where.partition}: {_NO_LEADER}"
+            reasons[where] = f"partition {where.partition}: {_NO_LEADER}"
         elif gap := _first_gap(finished[where], log_start, local_start):
-            found[where] = (
+            reasons[where] = (
                 f"partition {where.partition}: no segment holds the tiered offsets {gap[0]} to {gap[-1]};"
                 " check --metadata, or run `aquifer metadata rebuild --segments-only`, and export again"
             )
-    return found
+    return reasons
 
 
 async def read_local_starts(
     properties: Mapping[str, str], partitions: Collection[PartitionKey], timeout_s: float
 ) -> Offsets | None:
-    """Where the leaders' local logs start, which librdkafka cannot ask.
+    """Returns the offset at which each partition's local log starts on its leader.
 
-    None if only librdkafka supports the properties.
+    librdkafka cannot ask for that offset, so this uses Aquifer's own client. Returns None if that
+    client does not support the security properties.
     """
     # Imported on use: kio and aiokafka would slow down the start of every command.
     from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
@@ -98,8 +108,10 @@ async def read_local_starts(
 
 
 def _first_gap(segments: Sequence[Segment], log_start: int, local_start: int) -> range:
+    """Returns the first range of tiered offsets that no segment holds, or an empty range."""
     # Kafka would skip to a later segment even if the offsets before it were still local.
     end = max([local_start, *(segment.start_offset for segment in segments)])
+    # The leader epoch, -1, is ignored because no lineage is given.
     held = [(-1, range(segment.start_offset, segment.end_offset + 1)) for segment in segments]
     lost = audit_offsets(OffsetEvidence(tiered=range(log_start, end), segments=held)).lost
     return lost[0] if lost else range(0)

@@ -46,7 +46,10 @@ async def known_segments(
 async def deleted_segments(
     metadata: Metadata, segments: Sequence[Segment]
 ) -> dict[SegmentKey, Segment]:
-    """The given segments that metadata has recorded as deleted."""
+    """Returns those of `segments` whose history in metadata ends with their deletion.
+
+    Each is returned as a copy in the state `DELETED`.
+    """
 
     async def deleted(segment: Segment) -> Segment | None:
         events = (await metadata.get_segment_history(segment_id=segment.segment_id)).events
@@ -62,7 +65,10 @@ async def deleted_segments(
 
 
 async def higher_peaks(metadata: Metadata, peaks: Sequence[EpochHighestOffset]) -> set[SegmentKey]:
-    """Segments that end above metadata's highest offset for a leader epoch."""
+    """Returns the segments of the peaks that are above what metadata has for their leader epoch.
+
+    A peak is the highest copied offset of a leader epoch.
+    """
 
     async def is_higher(peak: EpochHighestOffset) -> bool:
         answer = await metadata.get_highest_offset_for_epoch(
@@ -81,10 +87,12 @@ async def write_moves(
     progress: Progress,
     storage: Storage | None = None,
 ) -> dict[str, str]:
-    """Write to metadata and return rejections by segment id. Safe to repeat after an interruption.
+    """Writes the planned segment states to metadata, and returns the rejections by segment id.
+
+    It is safe to repeat after an interruption.
 
     Args:
-        storage: tells which finished segments are another plugin's.
+        storage: Used to tell which finished segments another plugin wrote.
     """
     total = sum(move.action is not Action.KNOWN for moves in planned.values() for move in moves)
     advance = progress("writing metadata", total)
@@ -108,12 +116,20 @@ async def write_moves(
 
 
 class _Origins:
-    """The reasons that say which plugin wrote a segment. The import does not depend on the storage service."""
+    """Finds out which plugin wrote a segment, by looking for the segment in Aquifer's store.
+
+    The import does not depend on the storage service: after one failure, no more segments are
+    checked.
+    """
 
     def __init__(self, storage: Storage | None) -> None:
         self._storage = storage
 
     async def of(self, move: Move) -> str:
+        """Returns the reason to record with a move, which says which plugin wrote the segment.
+
+        Only a move that ends in `FINISHED` is checked. A corrupt segment still counts as Aquifer's.
+        """
         if self._storage is None or move.states[-1] != FINISHED:
             return IMPORTED_UNCHECKED
         try:

@@ -1,6 +1,11 @@
-"""Chooses the replicas of leader-based diskless partitions: all partitions of a leader have the same followers.
+"""Chooses the replicas of leader-based diskless partitions.
 
-A move copies only coordinates, so alignment matters more than the number of moves.
+The partitions are aligned: all partitions of one leader have the same followers. A leader with
+those followers is a team. A move copies only placeholders and no records, so alignment matters more
+than the number of moves.
+
+A `Draft` is a partition's planned replicas, and it is open if the plan may change it. The ring is
+the usable brokers in an order that alternates between racks.
 """
 
 from collections import Counter, defaultdict
@@ -14,38 +19,46 @@ from aquifer_admin.moves.shares import Shares
 
 
 def place_aligned(drafts: Sequence[Draft], usable: Sequence[BrokerInfo]) -> None:
-    """Changes the open drafts, and closes them. `usable` brokers are enough for each."""
+    """Assigns a leader and its team to each open draft, in place, and closes the draft.
+
+    There must be enough `usable` brokers for every draft. A draft that already has the right leader
+    and team keeps its order of replicas.
+    """
     ring = rack_alternated(usable)
     _choose_leaders(drafts, {broker.broker_id for broker in ring})
     by_leader: defaultdict[tuple[int, int], list[Draft]] = defaultdict(list)
     for draft in drafts:
         by_leader[draft.replicas[0], draft.factor].append(draft)
-    for (leader, factor), led in by_leader.items():
-        if not any(draft.is_open for draft in led):
+    for (leader, factor), leader_drafts in by_leader.items():
+        if not any(draft.is_open for draft in leader_drafts):
             continue
-        team = _team(ring, leader, factor, [draft for draft in led if not draft.is_open])
+        team = _team(ring, leader, factor, [draft for draft in leader_drafts if not draft.is_open])
         followers = sorted(team - {leader})
-        for number, draft in enumerate(draft for draft in led if draft.is_open):
+        for index, draft in enumerate(draft for draft in leader_drafts if draft.is_open):
             # The order varies, so that the followers share the partitions of a failed leader.
-            shift = number % max(1, len(followers))
+            shift = index % max(1, len(followers))
             is_aligned = draft.before[0] == leader and set(draft.before) == team
-            new = (leader, *followers[shift:], *followers[:shift])
-            draft.replicas = list(draft.before if is_aligned else new)
+            rotated = (leader, *followers[shift:], *followers[:shift])
+            draft.replicas = list(draft.before if is_aligned else rotated)
             draft.is_forced = draft.is_balanced = False
 
 
 def _choose_leaders(drafts: Sequence[Draft], usable: set[int]) -> None:
-    """Leaves each open draft with just its leader."""
+    """Chooses a leader for each open draft, and makes it the draft's only replica.
+
+    A draft keeps its preferred leader if that is usable, and otherwise gets the least loaded
+    broker. The leaderships are then evened out.
+    """
     leaders = _Leaders(usable)
-    orphans = []
+    without_usable_leader = []
     for draft in drafts:
         if draft.is_open and draft.before[0] not in usable:
-            orphans.append(draft)
+            without_usable_leader.append(draft)
             continue
         if draft.is_open:
             draft.replicas = [draft.before[0]]
         leaders.add(draft, draft.replicas[0])
-    for draft in orphans:
+    for draft in without_usable_leader:
         draft.replicas = [
             min(usable, key=lambda broker_id: (leaders.weight(draft.topic, broker_id), broker_id))
         ]
@@ -56,7 +69,12 @@ def _choose_leaders(drafts: Sequence[Draft], usable: set[int]) -> None:
 def _team(
     ring: Sequence[BrokerInfo], leader: int, factor: int, staying: Sequence[Draft]
 ) -> frozenset[int]:
-    """A leader with its followers: those of its partitions that stay, or else those that a new topic would get."""
+    """Returns the brokers, `leader` included, that will hold the leader's partitions.
+
+    It prefers the most common replica set among `staying`, the leader's partitions that do not
+    change, if those brokers are usable and spread over racks like a new topic's. Otherwise it
+    returns the replicas that a new topic would get.
+    """
     racks = {broker.broker_id: broker.rack for broker in ring}
     of_new_topics = frozenset(fixed_replicas(ring, list(racks).index(leader), 0, factor))
 

@@ -1,4 +1,9 @@
-"""Chooses the replicas and preferred leaders of classic partitions."""
+"""Chooses the replicas and preferred leaders of classic partitions.
+
+A `Draft` is a partition's planned replicas, and `before` its replicas without the plan. A draft
+`is_forced` if it must change, `is_balanced` if it may change to even out the load, and open in
+either case. A giver is a broker that loses a replica or leadership, and a taker one that gains it.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
@@ -14,12 +19,14 @@ def place_classic(
     racks: Mapping[int, str],
     usable: Collection[int],
 ) -> None:
-    """Completes and balances, in place, the drafts that may change. The caller has removed drained brokers from them.
+    """Chooses the replicas and then the preferred leaders of the open drafts, in place.
+
+    The caller has already removed drained brokers from the drafts.
 
     Args:
-        others: the other partitions, whose replicas are final and count as load.
-        racks: by broker id.
-        usable: the brokers that may get replicas; enough for every draft.
+        others: The other partitions, whose replicas are final and count as load.
+        racks: The rack of each broker, by id.
+        usable: The brokers that may get replicas. There must be enough for every draft.
     """
     replicas = _Replicas(racks, usable)
     for draft in (*others, *drafts):
@@ -48,6 +55,8 @@ def _keep_order(draft: Draft) -> None:
 
 
 class _Replicas(Shares):
+    """Counts the replicas on each broker, and moves them without narrowing their rack spread."""
+
     def __init__(self, racks: Mapping[int, str], usable: Collection[int]) -> None:
         super().__init__(usable)
         self._racks = racks
@@ -57,6 +66,7 @@ class _Replicas(Shares):
             self._in_rack[racks[broker_id]].append(broker_id)
 
     def resize(self, draft: Draft) -> None:
+        """Drops or adds replicas until the draft has its replication factor."""
         while len(draft.replicas) > draft.factor:
             dropped = self._least_needed(draft)
             draft.replicas.remove(dropped)
@@ -67,10 +77,12 @@ class _Replicas(Shares):
             self.add(draft, added)
 
     def spread_over_racks(self, draft: Draft) -> None:
+        """Moves a draft's replicas out of racks that hold several, as long as that evens the racks."""
         while max((per_rack := self._per_rack(draft)).values()) > 1:
             if all(broker_id in draft.replicas for broker_id in self._usable):
                 return
             giver, taker = self._least_needed(draft), self._best_addition(draft)
+            # With a difference of 1, the move would only swap the two racks' counts.
             if per_rack[self._racks[giver]] - per_rack[self._racks[taker]] < 2:
                 return
             self.move(draft, giver, taker)
@@ -81,11 +93,12 @@ class _Replicas(Shares):
         return self._keeps_spread(draft, self._racks[giver], self._racks[taker])
 
     def candidates(self, drafts: Iterable[Draft], giver: int) -> Container[int]:
-        source, held = self._racks[giver], list(drafts)
+        """Returns the brokers in the racks to which one of the drafts could move `giver`'s replica."""
+        source_rack, giver_drafts = self._racks[giver], list(drafts)
         return {
             broker_id
-            for target, brokers in self._in_rack.items()
-            if any(self._keeps_spread(draft, source, target) for draft in held)
+            for target_rack, brokers in self._in_rack.items()
+            if any(self._keeps_spread(draft, source_rack, target_rack) for draft in giver_drafts)
             for broker_id in brokers
         }
 
@@ -96,7 +109,10 @@ class _Replicas(Shares):
         draft.replicas[draft.replicas.index(giver)] = taker
 
     def tolerated_gap(self, draft: Draft) -> int:
-        """New topics can be this uneven, and evening them out would copy much of a healthy cluster."""
+        """Tolerates a difference of the replication factor if the draft is being balanced.
+
+        New topics can be that uneven, and evening them out would copy much of a healthy cluster.
+        """
         return draft.factor if draft.is_balanced else 1
 
     def _keeps_spread(self, draft: Draft, source: str, target: str) -> bool:
@@ -109,6 +125,11 @@ class _Replicas(Shares):
         return Counter(self._racks[broker_id] for broker_id in draft.replicas)
 
     def _least_needed(self, draft: Draft) -> int:
+        """Returns the broker whose replica the draft should give up first.
+
+        The criteria, in order: it is unusable or offline, its rack has the most replicas, it is out
+        of sync, it is not the preferred leader, and it has the highest load.
+        """
         info, per_rack = draft.info, self._per_rack(draft)
         return max(
             draft.replicas,
@@ -122,6 +143,7 @@ class _Replicas(Shares):
         )
 
     def _best_addition(self, draft: Draft) -> int:
+        """Returns the usable broker to add: in the draft's emptiest rack, then with the least load."""
         per_rack = self._per_rack(draft)
 
         def rank(broker_id: int) -> tuple[int, tuple[int, int], int]:
@@ -131,6 +153,8 @@ class _Replicas(Shares):
 
 
 class _Leaders(Shares):
+    """Counts each broker's preferred leaderships, and moves them by reordering replicas."""
+
     def allows(self, draft: Draft, giver: int, taker: int) -> bool:
         return taker in draft.replicas and (
             draft.is_balanced or draft.before[0] not in draft.replicas

@@ -11,9 +11,9 @@ class Draft:
 
     Attributes:
         replicas: the plan so far, the preferred leader first.
-        factor: how many it must have in the end.
-        is_forced: it has to change, because of its factor or a drained broker.
-        is_balanced: it may also change just to even out the load.
+        factor: the number of replicas that the partition must have in the end.
+        is_forced: the replicas have to change, because of the factor or a drained broker.
+        is_balanced: the replicas may also change just to even out the load.
     """
 
     topic: str

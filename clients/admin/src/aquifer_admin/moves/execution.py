@@ -1,4 +1,7 @@
-"""Starts, follows and cancels moves. The cluster holds all their state, so any step can be repeated."""
+"""Starts, follows and cancels moves, which are partition reassignments.
+
+The cluster holds all their state, so any step can be repeated.
+"""
 
 import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
@@ -53,7 +56,10 @@ async def _set_broker_config(metadata: Metadata, name: str, key: str, value: str
 async def reassign(
     metadata: Metadata, targets: Mapping[TopicPartition, Sequence[int]]
 ) -> list[str]:
-    """Starts moves; an empty target cancels one. Returns a line for each reason of a refusal."""
+    """Starts moving partitions to their target replicas; an empty target cancels the move.
+
+    Returns one message for each distinct reason for which partitions were refused.
+    """
     refused: dict[str, list[TopicPartition]] = {}
     for batch in _batches(list(targets)):
         results = await metadata.reassign(_reassignment(name, targets[name]) for name in batch)
@@ -74,46 +80,58 @@ async def await_moves(
     awaited: Container[TopicPartition],
     on_progress: Callable[[Sequence[MoveInProgress]], None],
 ) -> list[MoveInProgress]:
-    """Waits until the moves have ended, or all that are left have been blocked or have come no
-    closer for a while; returns those.
+    """Waits until the moves of the `awaited` partitions have ended or have stalled.
+
+    Returns the unfinished moves, each with what blocks it, once none has advanced for
+    `_PATIENCE_S`. `on_progress` receives the unfinished moves after each poll.
 
     Raises:
-        UnavailableError, DeadlineExceededError: the metadata service has been away for as long.
+        UnavailableError, DeadlineExceededError: The metadata service fails, and no progress has
+            been seen for `_PATIENCE_S`.
     """
     now_s = asyncio.get_running_loop().time
-    unblocked_at_s = now_s()
-    before: list[MoveInProgress] = []
+    advanced_at_s = now_s()
+    previous: list[MoveInProgress] = []
     while True:
         try:
             snapshot = await session.metadata.snapshot()
         except UnavailableError, DeadlineExceededError:
-            if now_s() - unblocked_at_s > _PATIENCE_S:
+            if now_s() - advanced_at_s > _PATIENCE_S:
                 raise
         else:
-            left = [move for move in await read_moves(session, snapshot) if move.name in awaited]
-            on_progress(left)
-            if left and _has_advanced(before, left):
-                unblocked_at_s = now_s()
-            elif not left or now_s() - unblocked_at_s > _PATIENCE_S:
-                return [replace(move, blocked_by=move.blocked_by or _STALLED) for move in left]
-            before = left
+            unfinished = [
+                move for move in await read_moves(session, snapshot) if move.name in awaited
+            ]
+            on_progress(unfinished)
+            if unfinished and _has_advanced(previous, unfinished):
+                advanced_at_s = now_s()
+            elif not unfinished or now_s() - advanced_at_s > _PATIENCE_S:
+                return [
+                    replace(move, blocked_by=move.blocked_by or _STALLED) for move in unfinished
+                ]
+            previous = unfinished
         await asyncio.sleep(_POLL_S)
 
 
-def _has_advanced(before: Sequence[MoveInProgress], left: Sequence[MoveInProgress]) -> bool:
-    """Whether a move has ended or has less to copy.
+def _has_advanced(previous: Sequence[MoveInProgress], unfinished: Sequence[MoveInProgress]) -> bool:
+    """Whether, since the previous poll, a move has ended or has fewer bytes left to copy.
 
-    One whose size is unknown counts as advancing, unless it is blocked.
+    A move whose size is unknown counts as advancing, unless it is blocked.
     """
-    earlier = {move.name: move.remaining_bytes for move in before}
-    sizes = ((move.remaining_bytes, earlier.get(move.name)) for move in left if not move.blocked_by)
-    return len(left) < len(before) or any(
+    earlier = {move.name: move.remaining_bytes for move in previous}
+    sizes = (
+        (move.remaining_bytes, earlier.get(move.name)) for move in unfinished if not move.blocked_by
+    )
+    return len(unfinished) < len(previous) or any(
         now is None or then is None or now < then for now, then in sizes
     )
 
 
 async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartition]) -> int:
-    """Hands leadership to the first replicas, where they are in sync; returns how many took it."""
+    """Elects the preferred leaders that are in sync, and returns how many leaders changed.
+
+    Partitions of topics in the trash are skipped.
+    """
     served = [partition for partition in partitions if IN_TRASH not in partition.topic]
     elected = 0
     for batch in _batches(served):

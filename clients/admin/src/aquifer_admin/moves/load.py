@@ -21,10 +21,10 @@ class BrokerLoad:
 
     Attributes:
         rack: its zone; None if it names none.
-        address: of its first listener.
+        address: the address of its first listener.
         state: `down` without a lease. After `aquifer brokers drain` a running broker is `draining`
             until it has no replicas, then `drained`.
-        replicas, leaders: of classic and leader-based topics.
+        replicas, leaders: how many it has of classic and leader-based topics.
         homes: the coordinated partitions whose home it is, which means that it is named as their leader.
         log_bytes: the local logs of its classic topics; None if unknown.
     """
@@ -43,8 +43,11 @@ class BrokerLoad:
 async def read_broker_loads(
     session: Session, snapshot: Snapshot, *, sizes: bool = True
 ) -> list[BrokerLoad]:
-    """The brokers, by rack and id. `sizes` asks each one about all its logs; without it nothing is called."""
-    everything = (
+    """Returns the load of each broker, ordered by rack and id.
+
+    With `sizes`, every broker is asked for the sizes of its logs. Otherwise no broker is called.
+    """
+    all_replicas = (
         (name, partition.partition, broker_id)
         for name, topic in hosted_topics(snapshot).items()
         if not is_coordinated(topic.configs)
@@ -52,12 +55,12 @@ async def read_broker_loads(
         for broker_id in partition.replicas
     )
     return broker_loads(
-        snapshot, await read_log_sizes(session, snapshot, everything) if sizes else {}
+        snapshot, await read_log_sizes(session, snapshot, all_replicas) if sizes else {}
     )
 
 
 def broker_loads(snapshot: Snapshot, sizes: Mapping[Replica, int | None]) -> list[BrokerLoad]:
-    """Returns the brokers by rack and id, given the sizes of the replicas that are known."""
+    """Returns the load of each broker, ordered by rack and id, given the known replica sizes."""
     hosted: defaultdict[int, list[Replica]] = defaultdict(list)
     leaders: Counter[int] = Counter()
     homes: Counter[int] = Counter()
@@ -72,19 +75,21 @@ def broker_loads(snapshot: Snapshot, sizes: Mapping[Replica, int | None]) -> lis
     drained = drained_brokers(snapshot)
 
     def load(broker: BrokerInfo) -> BrokerLoad:
-        own = hosted[broker.broker_id]
-        leaving: Literal["draining", "drained"] = "draining" if own else "drained"
+        replicas = hosted[broker.broker_id]
+        drain_state: Literal["draining", "drained"] = "draining" if replicas else "drained"
         addresses = (f"{endpoint.host}:{endpoint.port}" for endpoint in broker.endpoints)
         return BrokerLoad(
             broker_id=broker.broker_id,
             rack=broker.rack or None,
             address=next(addresses, None),
-            state=(leaving if broker.broker_id in drained else "up") if broker.alive else "down",
+            state=(drain_state if broker.broker_id in drained else "up")
+            if broker.alive
+            else "down",
             stateless=broker.is_stateless,
-            replicas=len(own),
+            replicas=len(replicas),
             leaders=leaders[broker.broker_id],
             homes=homes[broker.broker_id],
-            log_bytes=total_size(map(sizes.get, own)),
+            log_bytes=total_size(map(sizes.get, replicas)),
         )
 
     ordered = sorted(snapshot.brokers, key=lambda broker: (broker.rack, broker.broker_id))

@@ -20,10 +20,11 @@ _LOGS_PER_REQUEST = 500
 async def read_log_sizes(
     session: Session, snapshot: Snapshot, replicas: Iterable[Replica]
 ) -> dict[Replica, int]:
-    """Bytes of the local logs. Those of diskless topics count as 0, since they hold only coordinates.
+    """Returns the size in bytes of each replica's local log.
 
-    A replica is left out if its size is unknown: its broker does not answer, or runs without remote
-    storage and so has no log service.
+    The logs of diskless topics count as 0, since they hold only placeholders. A replica is left out
+    if its size is unknown: its broker does not answer, or runs without remote storage and so has no
+    log service.
     """
     topics = hosted_topics(snapshot)
     names = {topic.topic_id: name for name, topic in topics.items()}

@@ -17,10 +17,12 @@ _KEY = "min.insync.replicas"
 async def read_min_insync_replicas(
     metadata: Metadata, snapshot: Snapshot, topic: TopicInfo, factor: int
 ) -> int:
-    """The topic's own value, or else the highest default of a broker with a disk.
+    """Returns the topic's own value, or else the highest default among the brokers with a disk.
+
+    `factor` is the replication factor that the topic is about to get.
 
     Raises:
-        PreconditionError: a default is unknown, and `factor` is lower than the topic's.
+        PreconditionError: A broker's default is unknown, and `factor` would remove replicas.
     """
     if (own := _value(topic.configs)) is not None:
         return own
@@ -38,6 +40,10 @@ async def read_min_insync_replicas(
 
 
 async def _default_of(metadata: Metadata, snapshot: Snapshot, broker_id: int) -> int | None:
+    """Returns a broker's default `min.insync.replicas`, or None if it has not reported its defaults.
+
+    The broker's dynamic config comes first, then the cluster-wide one, whose name is empty.
+    """
     for name in (str(broker_id), ""):
         if (value := _value(snapshot.broker_configs.get(name, {}))) is not None:
             return value

@@ -1,4 +1,4 @@
-"""Previews, carries out and undoes the moves of a proposal."""
+"""Previews, carries out and undoes the moves (partition reassignments) of a proposal."""
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -39,7 +39,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cancellation:
-    """The moves to undo, and the refusals if that was `applied`."""
+    """The moves to undo and, if the cancellation was `applied`, the cluster's refusals."""
 
     applied: bool
     moves: Sequence[MoveInProgress]
@@ -56,13 +56,18 @@ async def declare_factor(session: Session, topics: Sequence[str], replication_fa
 async def preview(session: Session, snapshot: Snapshot, proposal: Proposal) -> Outcome:
     """Reports the moves of a proposal that are already in progress, and changes nothing."""
     moving = [move for move in await read_moves(session, snapshot) if move.name in proposal.targets]
-    return Outcome(applied=False, moving=moving, errors=_left_out(proposal))
+    return Outcome(applied=False, moving=moving, errors=_leaderless_errors(proposal))
 
 
 async def carry_out(session: Session, proposal: Proposal, watcher: Watcher | None) -> Outcome:
-    """Starts the moves. With a `watcher` it sees them through, elects leaders and lifts the throttle."""
+    """Sets the throttle and starts a proposal's moves.
+
+    If moves are in progress and there is no `watcher`, it returns at once. Otherwise it waits for
+    the moves, elects the preferred leaders, and lifts the throttle unless a partition is still
+    moving.
+    """
     metadata = session.metadata
-    errors = _left_out(proposal)
+    errors = _leaderless_errors(proposal)
     if proposal.targets:
         await execution.set_throttle(metadata, proposal.throttle)
     refusals = await execution.reassign(
@@ -82,14 +87,17 @@ async def carry_out(session: Session, proposal: Proposal, watcher: Watcher | Non
         )
     elected = await execution.elect_preferred(metadata, proposal.elections)
     await execution.lift_unused_throttle(metadata)
-    errors += refusals or _overruled(await metadata.snapshot(), proposal)
+    errors += refusals or _overruled_errors(await metadata.snapshot(), proposal)
     return Outcome(applied=True, moving=moving, elected=elected, errors=errors)
 
 
 async def cancel_moves(
     session: Session, snapshot: Snapshot, is_meant: Callable[[MoveInProgress], bool], *, apply: bool
 ) -> Cancellation:
-    """Returns moving partitions to their original replicas. Moves that have ended stay."""
+    """Selects the moves in progress that `is_meant` accepts, and with `apply` cancels them.
+
+    Their partitions return to the original replicas. Moves that have ended are not undone.
+    """
     metadata = session.metadata
     moves = list(filter(is_meant, await read_moves(session, snapshot)))
     errors = []
@@ -99,7 +107,8 @@ async def cancel_moves(
     return Cancellation(applied=apply, moves=moves, errors=errors)
 
 
-def _left_out(proposal: Proposal) -> list[str]:
+def _leaderless_errors(proposal: Proposal) -> list[str]:
+    """Returns an error message if partitions must move but have no leader; else an empty list."""
     if not (leaderless := proposal.plan.leaderless):
         return []
     return [
@@ -113,13 +122,13 @@ def _left_out(proposal: Proposal) -> list[str]:
     ]
 
 
-def _overruled(snapshot: Snapshot, proposal: Proposal) -> list[str]:
+def _overruled_errors(snapshot: Snapshot, proposal: Proposal) -> list[str]:
     """Returns an error if another client has cancelled or replaced a move meanwhile."""
     changed = [
         name
-        for hosted_as, topic in hosted_topics(snapshot).items()
+        for topic_name, topic in hosted_topics(snapshot).items()
         for partition in topic.partitions
-        if (name := TopicPartition(topic=hosted_as, partition=partition.partition))
+        if (name := TopicPartition(topic=topic_name, partition=partition.partition))
         in proposal.targets
         and (partition.target_replicas or partition.replicas) != proposal.targets[name]
     ]

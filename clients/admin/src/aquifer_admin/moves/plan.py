@@ -1,6 +1,8 @@
 """Plans reassignments, without I/O. The same cluster and goal always give the same plan.
 
-A move in progress counts as done, so planning again after an interruption adds nothing.
+A move in progress counts as done, so planning again after an interruption adds nothing. A `Draft`
+is one partition's planned replicas. It `is_forced` if the goal requires a change, and `is_balanced`
+if it may change to even out the load. A usable broker is one that may get replicas.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -30,10 +32,10 @@ class Goal:
     """What a plan is for.
 
     Attributes:
-        topics: those that may change; empty for all.
+        topics: the topics that may change; empty for all.
         drained: brokers that must lose their replicas, and get none.
-        replication_factor: of these topics; None keeps each partition's.
-        min_insync_replicas: by topic; needed for each one whose factor is set.
+        replication_factor: the new factor of `topics`; None keeps each partition's.
+        min_insync_replicas: by topic; needed for each topic whose factor is set.
         balance: also moves replicas that could stay, to even out the load and spread them over racks.
     """
 
@@ -84,11 +86,13 @@ class Plan:
 def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal: Goal) -> Plan:
     """Plans the moves that reach a goal. Coordinated topics have no replicas and are left out.
 
-    Only running brokers with a disk get replicas, and those that are held back only if the others are too few.
-    A partition that is moving, or has a replica on a stopped broker or a failed disk, changes only if it must.
+    Only running brokers with a disk get replicas. A broker that is held back (it has withdrawn
+    because clients may be unable to use it) gets replicas only if the other brokers are too few. A
+    partition that is moving, or has a replica on a stopped broker or a failed disk, changes only if
+    it must.
 
     Raises:
-        InvalidRequestError: there are too few brokers, or the replication factor is not allowed.
+        InvalidRequestError: There are too few brokers, or the replication factor is not allowed.
     """
     usable = [
         broker for broker in brokers if _can_host(broker) and broker.broker_id not in goal.drained
@@ -101,9 +105,9 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
             if not is_coordinated(topic.configs)
             for info in topic.partitions
         )
-        fit = [broker for broker in usable if not broker.is_held_back]
-        if len(fit) >= max(goal.replication_factor or 1, *factors, 1):
-            usable = fit
+        not_held_back = [broker for broker in usable if not broker.is_held_back]
+        if len(not_held_back) >= max(goal.replication_factor or 1, *factors, 1):
+            usable = not_held_back
     usable_ids = {broker.broker_id for broker in usable}
     aligned: list[Draft] = []
     classic: list[Draft] = []
@@ -120,8 +124,9 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
                 draft.is_forced = False
             elif draft.is_forced:
                 draft.replicas = [kept for kept in draft.replicas if kept not in goal.drained]
-                if (possible := len({*usable_ids, *draft.replicas})) < draft.factor:
-                    lacking.setdefault(topic.name, _Lack(draft.factor, possible))
+                if (available_brokers := len({*usable_ids, *draft.replicas})) < draft.factor:
+                    lacking.setdefault(topic.name, _Lack(draft.factor, available_brokers))
+            # The leader-based partitions of one leader share their followers, if brokers suffice.
             can_align = diskless_mode(topic.configs) is not None and draft.factor <= len(usable)
             (aligned if can_align else classic).append(draft)
     if lacking:
@@ -148,10 +153,11 @@ def _can_host(broker: BrokerInfo) -> bool:
 
 
 def _draft(topic: str, info: PartitionInfo, goal: Goal, usable: Collection[int]) -> Draft:
+    """Returns a partition's initial draft, with its replicas and whether they must or may change."""
     replicas = info.target_replicas or info.replicas
     is_covered = goal.covers(topic)
     factor = (goal.replication_factor if is_covered else None) or len(replicas)
-    is_settled = (
+    is_healthy_and_idle = (
         info.leader != NO_LEADER
         and not info.target_replicas
         and not info.offline_replicas
@@ -163,11 +169,12 @@ def _draft(topic: str, info: PartitionInfo, goal: Goal, usable: Collection[int])
         replicas=list(replicas),
         factor=factor,
         is_forced=is_covered and (factor != len(replicas) or not goal.drained.isdisjoint(replicas)),
-        is_balanced=is_covered and goal.balance and is_settled,
+        is_balanced=is_covered and goal.balance and is_healthy_and_idle,
     )
 
 
 def _check_factor(topic: TopicInfo, goal: Goal) -> None:
+    """Raises if the goal sets a topic's replication factor below its `min.insync.replicas`."""
     factor = goal.replication_factor
     if factor is None or not goal.covers(topic.name) or is_coordinated(topic.configs):
         return
@@ -187,7 +194,10 @@ class _Lack(NamedTuple):
 
 
 def _too_few_brokers(lacking: Mapping[str, _Lack], *, can_convert: bool) -> InvalidRequestError:
-    """Names the topics that the remaining brokers cannot hold, and every way out."""
+    """Returns the error for topics that have too few brokers, with every remedy that applies.
+
+    `can_convert` says that the cluster has stateless brokers, which could serve coordinated topics.
+    """
     names = list(lacking)[:_MAX_NAMED_TOPICS]
     first, *others = names
     needed, possible = lacking[first]
