@@ -1,8 +1,7 @@
-"""Asks a producer whose window fills up to hold back its next request until the open WAL file is
-about to close.
+"""Asks a producer to hold back its next request until the open WAL file is about to close.
 
-Left alone, it would fill its window with the first few records after a response. All later ones
-would then miss the open file.
+This helps a producer that reaches its limit of requests in flight. Left alone, it would use up that
+limit on the first few records after a response. All later records would then miss the open file.
 """
 
 from dataclasses import dataclass
@@ -41,44 +40,55 @@ class ProducerPacing:
     """
 
     ends_s: float = -inf
-    _stalled_s: float = -inf
+    _last_stall_s: float = -inf
     _rests_until_s: float = -inf
     _delay_s: float = 0.02
     """From the end of a pause until the records that were held back are in the file."""
-    _is_draining: bool = False
-    _is_silent: bool = False
+    _awaits_held_records: bool = False
+    _was_stalled_at_pause: bool = False
     """No request was on its way when the pause began."""
     _rest_s: float = 2.0
 
     def pause_s(self, now_s: float, closes_s: float, *, is_stalled: bool) -> float:
-        """The pause for a response, which ends in time for a file; 0 if there is none."""
+        """Returns the pause that a response should ask for, or 0 for none, and starts that pause.
+
+        The pause ends in time for the held-back records to reach the WAL file that closes at
+        `closes_s`.
+        """
         if is_stalled and now_s >= self._rests_until_s:
-            self._stalled_s = now_s
-        if not self.ends_s <= now_s < self._stalled_s + _AFTER_STALL_S:
+            self._last_stall_s = now_s
+        may_pause = self.ends_s <= now_s < self._last_stall_s + _AFTER_STALL_S
+        if not may_pause:
             return 0
         pause_s = closes_s - self._delay_s - _MARGIN_S - now_s
         self._delay_s *= _DELAY_DECAY
         if not _MIN_PAUSE_S <= pause_s < inf:
             return 0
-        self.ends_s, self._is_draining, self._is_silent = now_s + pause_s, True, is_stalled
+        self.ends_s, self._awaits_held_records, self._was_stalled_at_pause = (
+            now_s + pause_s,
+            True,
+            is_stalled,
+        )
         return pause_s
 
     def note_request(self, now_s: float, interval_s: float, *, is_full: bool) -> None:
-        """Learns from a request's arrival.
+        """Updates the pacing when a request arrives.
 
-        A client that ignores its pauses is asked ever more rarely. More records may follow a full
-        request.
+        A request after a pause shows how long held-back records take to arrive, counted up to
+        `interval_s`. If the request `is_full`, more such records may follow, so the next request is
+        measured too. A request during a stalled client's pause shows that the client ignores
+        pauses, so pacing rests, for twice as long each time.
         """
         if now_s >= self.ends_s - _EARLY_S:
-            if self._is_draining:
-                self._is_draining = is_full
+            if self._awaits_held_records:
+                self._awaits_held_records = is_full
                 self._delay_s = max(self._delay_s, min(now_s - self.ends_s, interval_s))
-        elif self._is_silent:
+        elif self._was_stalled_at_pause:
             self._rest_s *= 2
-            self.ends_s, self._is_draining = -inf, False
+            self.ends_s, self._awaits_held_records = -inf, False
             self.rest(now_s + self._rest_s)
 
     def rest(self, until_s: float) -> None:
         """Suspends pacing: no pause begins before `until_s`, nor afterwards until the window is full again."""
         self._rests_until_s = max(self._rests_until_s, until_s)
-        self._stalled_s = -inf
+        self._last_stall_s = -inf

@@ -1,4 +1,12 @@
-"""Keeps a broker's tails in step with the journal: those whose home it is, and those that its consumers read."""
+"""Keeps a broker's tails in step with the journal.
+
+A *tail* is the in-memory log of a coordinated partition. A broker has one for each partition whose
+home it is, and for each partition that its consumers read. The broker sends each tail's *position*
+(its end offset) to the coordinator that owns the shard. The coordinator answers with *updates*: the
+journal entries that the tail lacks, and the partition's *bounds* (leader epoch, log start and
+released offset). Records below the *released offset* are tiered or deleted, so the coordinator does
+not send their entries.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -49,7 +57,12 @@ _STEP_BYTES: Final = 256 << 10
 
 
 class FollowedLogs:
-    """Follows the journal of one shard for its partitions on this broker. The owner enters `loops`."""
+    """Follows the journal of one shard for its partitions on this broker.
+
+    The creator of this object must enter `loops`. While no consumer reads, the loop that asks for
+    updates *rests*: it sleeps between requests. A *paused* tail is left out of the requests while
+    it restarts from remote storage or backs off after a failure.
+    """
 
     def __init__(
         self,
@@ -71,15 +84,15 @@ class FollowedLogs:
         self._tasks = tasks
         self._logs: dict[LogKey, FollowedLog] = {}
         self._paused: set[FollowedLog] = set()
-        self._behind: set[FollowedLog] = set()
+        self._lacking_acknowledged: set[FollowedLog] = set()
         self._restarts = restarts
         self._progress = LogWaiters()
         self._sweeps = Sweeps()
         self._now_s = asyncio.get_running_loop().time
-        self._followed_s = self._now_s()
+        self._last_success_s = self._now_s()
         self._readers = readers
-        self._needed_s = -inf
-        self._unsettled: ChangedLogs[FollowedLog] = ChangedLogs()
+        self._last_dirty_s = -inf
+        self._to_review: ChangedLogs[FollowedLog] = ChangedLogs()
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
         self._ends = EndOffsets(shard, client)
         self._mirrored_ends: RequestBatcher[LogKey, int] = RequestBatcher(
@@ -106,17 +119,17 @@ class FollowedLogs:
 
     @property
     def _is_down(self) -> bool:
-        """Whether callers should fail at once.
+        """Whether requests for updates have failed for so long that callers should fail at once.
 
-        Otherwise uploads, retention and loads would wait for the owner in slots that all shards
-        share.
+        Otherwise uploads, retention and loads would wait for this shard's coordinator while they
+        occupy concurrency slots that all shards share.
         """
-        return self.is_failing and self._now_s() >= self._followed_s + _DOWN_AFTER_S
+        return self.is_failing and self._now_s() >= self._last_success_s + _DOWN_AFTER_S
 
     async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
-        """Waits until tails have every batch that was acknowledged before the call.
+        """Waits until the partitions' tails have every batch that was acknowledged before the call.
 
-        Returns the partitions that do not.
+        Returns the partitions whose tails have not caught up within `_CATCH_UP_S`.
         """
         if self._is_down:
             return set(partitions)
@@ -125,38 +138,49 @@ class FollowedLogs:
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
                 ends = await self._ends.of(keys)
-                checks = {key: self._expect(key, ends[key]) for key in keys.keys() & ends.keys()}
+                checks = {
+                    key: self._request_update(key, ends[key]) for key in keys.keys() & ends.keys()
+                }
                 for check in checks.values():
                     await self._progress.wait_until(check)
         return {tip for key, tip in keys.items() if key not in checks or not checks[key]()}
 
-    def _expect(self, key: LogKey, end_offset: int) -> Callable[[], bool]:
-        """Asks for an update of a tail, because only that shows the log start.
+    def _request_update(self, key: LogKey, end_offset: int) -> Callable[[], bool]:
+        """Asks the coordinator for an update of a tail, since only an update shows the log start.
 
-        Returns the test for it and for an end offset.
+        Returns a predicate that is true once that update has arrived and the tail has reached
+        `end_offset`.
         """
-        request = self._session.requests + 1
+        next_request = self._session.requests + 1
         if (followed := self._logs.get(key)) is not None:
-            followed.wanted_in = request
+            followed.wanted_in = next_request
             self._mark_dirty(key)
-        return partial(self._has_reached, key, end_offset, request)
+        return partial(self._has_reached, key, end_offset, next_request)
 
     def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
-        """Makes fetches wait for a batch that its producer is about to be told of.
+        """Notes that a producer is about to be told of a commit that ends at `end_offset`.
 
-        Its entry may reach the tail later.
+        The batch's journal entry may reach the tail later than that, so fetches must wait for the
+        entry.
         """
         followed = self._logs.get(key)
         if followed is not None and end_offset > (log := followed.log).acknowledged_end:
             log.acknowledged_end = end_offset
             if end_offset > log.log_end_offset:
-                self._behind.add(followed)
+                self._lacking_acknowledged.add(followed)
                 # Fetch sessions must no longer take the partition for idle.
                 log.waiters.wake()
 
     async def await_acknowledged(self) -> None:
-        """See `Journal`."""
-        ends = {followed: followed.log.acknowledged_end for followed in self._behind - self._paused}
+        """Waits until the tails that are not paused have every batch acknowledged by this broker.
+
+        After `_ACKNOWLEDGED_S` it gives up without an error, and later calls do not wait for the
+        same batches.
+        """
+        ends = {
+            followed: followed.log.acknowledged_end
+            for followed in self._lacking_acknowledged - self._paused
+        }
         try:
             async with asyncio.timeout(_ACKNOWLEDGED_S):
                 await self._progress.wait_until(
@@ -169,15 +193,19 @@ class FollowedLogs:
             # Updates have stopped, and later fetches get what the tails have.
             for followed in ends:
                 followed.log.acknowledged_end = 0
-            self._behind -= ends.keys()
+            self._lacking_acknowledged -= ends.keys()
 
     async def await_mirror(self, followed: FollowedLog) -> None:
-        """See `Journal`."""
+        """Waits until the mirror (the journal's copy in the bucket) covers all of a tail's records.
+
+        Raises:
+            UnavailableError: The coordinator has not confirmed this in time.
+        """
         end_offset = followed.log.log_end_offset
         if self._is_down or await self._mirrored_ends.answer(followed.key) < end_offset:
             raise _unavailable(followed, "has not mirrored")
         # A later update proves that the tail is of the journal that was mirrored.
-        is_verified = self._expect(followed.key, end_offset)
+        is_verified = self._request_update(followed.key, end_offset)
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
                 await self._progress.wait_until(lambda: is_verified() or followed.is_closed)
@@ -185,16 +213,20 @@ class FollowedLogs:
             raise _unavailable(followed, "has not sent")
 
     async def catch_up_one(self, followed: FollowedLog) -> None:
-        """See `Journal`."""
+        """Waits until a tail has every batch acknowledged so far, or raises `UnavailableError`."""
         if await self.catch_up([followed.log.topic_id_partition]) or followed.is_closed:
             raise _unavailable(followed, "has not sent")
 
     async def raise_start(self, followed: FollowedLog, offset: int) -> None:
-        """See `Journal`."""
+        """Proposes `offset` as the log start, and waits until an update brings it to the tail.
+
+        Raises:
+            UnavailableError: The coordinator has not recorded the new log start in time.
+        """
         if offset <= followed.log.log_start_offset:
             return
         followed.wanted_start = max(followed.wanted_start, offset)
-        self._unsettled.mark(followed)
+        self._to_review.mark(followed)
         self._mark_dirty(followed.key)
         with suppress(TimeoutError):
             async with asyncio.timeout(0 if self._is_down else _CATCH_UP_S):
@@ -209,14 +241,18 @@ class FollowedLogs:
         return followed is not None and followed.has_reached(end_offset, request)
 
     def add(self, partition: CoordinatedPartition) -> None:
-        """Follows a partition that is new, or has changed."""
+        """Starts to follow a newly hosted partition, or takes note of a change to a followed one.
+
+        The coordinator is contacted if the tail has had no update yet, or has new bounds to
+        propose.
+        """
         key = log_key(partition.topic_id_partition.topic_id, partition.info.partition)
         followed = self._logs.get(key)
         if followed is None or followed.partition is not partition:
             self.remove(partition.topic_id_partition)
             followed = self._logs[key] = FollowedLog(partition, self._downloads)
             partition.log.journal = _Link(self, followed)
-        self._unsettled.watch(followed, partition.log.waiters)
+        self._to_review.watch(followed, partition.log.waiters)
         if followed.journal_bounds is None or followed.proposal() is not None:
             self._mark_dirty(key)
 
@@ -225,8 +261,8 @@ class FollowedLogs:
         followed = self._logs.pop(log_key(partition.topic_id, partition.partition), None)
         if followed is not None:
             followed.is_closed = True
-            self._unsettled.forget(followed)
-            self._behind.discard(followed)
+            self._to_review.forget(followed)
+            self._lacking_acknowledged.discard(followed)
             self._mark_dirty(followed.key)
             self._progress.wake()
 
@@ -235,7 +271,8 @@ class FollowedLogs:
         self._tails.discard(followed.partition, reopen=reopen)
 
     def _mark_dirty(self, key: LogKey) -> None:
-        self._needed_s = self._now_s()
+        """Has the tail's position sent to the coordinator without delay."""
+        self._last_dirty_s = self._now_s()
         self._session.tell(key)
         self._follower.wake()
 
@@ -249,36 +286,45 @@ class FollowedLogs:
         return self._logs
 
     async def _evict_idle(self) -> None:
-        """Drops idle tails, and repeats what the coordinator has not taken."""
-        if not self._sweeps.is_due(len(self._unsettled)):
+        """Drops idle tails, and sends again the positions and bounds that are still unanswered.
+
+        A tail is idle if its partition is not assigned to this broker and no consumer has read it
+        for `_IDLE_S`. A tail that is marked in `_to_review` is checked again in the next pass.
+        """
+        if not self._sweeps.is_due(len(self._to_review)):
             return
         now_s = self._now_s()
-        for followed in self._unsettled.take():
+        for followed in self._to_review.take():
             partition = followed.partition
             if not partition.is_assigned:
-                self._unsettled.mark(followed)
+                self._to_review.mark(followed)
             if partition.was_read:
                 partition.was_read, followed.read_s = False, now_s
             if now_s - followed.read_s >= _IDLE_S and not partition.is_assigned:
                 self._discard(followed, reopen=False)
             elif followed.journal_bounds is None or followed.proposal() is not None:
-                self._unsettled.mark(followed)
+                self._to_review.mark(followed)
                 self._mark_dirty(followed.key)
 
     async def _follow(self) -> None:
-        """Asks for updates. The loop then rests, unless a consumer or a change of the tails may
-        need the next ones at once.
+        """Makes one request for updates and applies the response.
+
+        The loop then rests only if the response had all outstanding updates, no tail was marked
+        dirty within `_REST_S`, and no consumer is fetching. During a rest, `_resume` is registered
+        in `readers.resting`, so that the next fetch calls it.
         """
         resting, may_rest = self._readers.resting, False
         try:
             if not (self._logs or self._session.has_news):
-                self._followed_s = self._now_s()
+                self._last_success_s = self._now_s()
                 return
             updates = await self._session.updates(may_wait=self._resume not in resting)
             may_rest = await self._apply_all(updates)
-            self._followed_s = self._now_s()
-            self._behind = set(filter(_lacks_acknowledged, self._behind))
-            may_rest &= self._followed_s - self._needed_s > _REST_S
+            self._last_success_s = self._now_s()
+            self._lacking_acknowledged = set(
+                filter(_lacks_acknowledged, self._lacking_acknowledged)
+            )
+            may_rest &= self._last_success_s - self._last_dirty_s > _REST_S
             may_rest &= not self._readers.are_present
             if not may_rest:
                 self._follower.wake()
@@ -290,9 +336,10 @@ class FollowedLogs:
             self._progress.wake()
 
     async def _resume(self) -> None:
-        """Ends a rest, and returns once the tails have what they missed.
+        """Wakes the resting loop, and waits until the tails have the updates that they missed.
 
-        An owner that does not answer delays only the first callers.
+        After `_RESUME_S` the rest counts as ended anyway, so a coordinator that does not answer
+        delays only the first callers.
         """
         resting = self._readers.resting
         self._follower.wake()
@@ -303,10 +350,14 @@ class FollowedLogs:
             resting.pop(self._resume, None)
 
     async def _apply_all(self, updates: Sequence[Update]) -> bool:
-        """Applies a response in as few steps of the event loop as its size allows, so that each fetch is woken once.
+        """Applies the updates of one response to their tails.
+
+        It yields to the event loop only after every `_STEP_BYTES` of entries, so that a waiting
+        fetch is normally woken once.
 
         Returns:
-            Whether it had updates, and was small enough to have had all that there were.
+            True if the response had updates and evidently left none outstanding: it was small, and
+                it brought each updated tail to the journal's end.
         """
         size_bytes, is_complete = 0, bool(updates)
         for update in updates:
@@ -321,7 +372,10 @@ class FollowedLogs:
         return is_complete
 
     def _apply(self, followed: FollowedLog, update: Update) -> None:
+        """Applies one update to its tail, or discards or pauses a tail that cannot take the update."""
         if followed.log.log_end_offset < update.bounds.released_offset:
+            # The entries that the tail needs next are released, so it must start again after them.
+            # Only a tail that does not serve clients yet can be restarted in place.
             if followed.partition.is_ready:
                 self._discard(followed, reopen=True)
             else:
@@ -341,12 +395,15 @@ class FollowedLogs:
             followed.updated_in = self._session.requests
             followed.log.losses.load_failure = ""
             if update.version < 0 and not update.entries:
-                # The coordinator did not find them, and asking again at once would spin.
+                # A negative version says that more entries follow, yet the coordinator found none
+                # to send. Asking again at once would spin.
                 self._pause(followed, None)
 
     def _pause(self, followed: FollowedLog, restart_at: Bounds | None) -> None:
-        """Takes a tail out of the session while it restarts from remote storage or backs off, so
-        that it holds up no other.
+        """Leaves a tail out of the requests for updates for a while, so that it delays no other.
+
+        Meanwhile a task restarts the tail from remote storage at the bounds `restart_at`, or only
+        waits `_RETRY_S` if `restart_at` is None.
         """
 
         async def work() -> None:

@@ -1,4 +1,9 @@
-"""A broker's session with the coordinator, which remembers where its tails stand."""
+"""A broker's session with the coordinator, in which it asks for new journal entries.
+
+A *tail* is the in-memory log of a coordinated partition, and its *position* says how far it has
+followed the journal. The coordinator remembers the positions of a session, and answers with
+*updates*: what each tail lacks.
+"""
 
 import asyncio
 import secrets
@@ -52,7 +57,11 @@ class FollowSession:
             waiting.reschedule(0)
 
     async def updates(self, *, may_wait: bool = True) -> list[Update]:
-        """Returns what the tails lack. An update is repeated until its log is told again.
+        """Sends the changed positions, and returns the updates that the tails lack.
+
+        The coordinator repeats a log's update until `tell` has the log's new position sent. Returns
+        an empty list if `tell` cancelled the request, or if the coordinator does not know the
+        session; in that case the next call opens a new one.
 
         Raises:
             AquiferError: The coordinator is unavailable.
@@ -60,20 +69,22 @@ class FollowSession:
         opens, session = self._id is None, self._id or secrets.randbits(62) + 1
         if opens:
             self._dirty = dict.fromkeys(self._on_opening())
-        told = list(islice(self._dirty, COORDINATOR_REQUEST.most))
+        unconfirmed = list(islice(self._dirty, COORDINATOR_REQUEST.most))
         positions, forgotten = [], []
-        for key in told:
+        for key in unconfirmed:
             del self._dirty[key]
             if (position := self._position_of(key)) is None:
                 forgotten.append(key)
             else:
                 positions.append(position)
-        # A request that expects an answer at once is never cancelled, so constant changes cannot starve it.
+        # An urgent request expects an answer at once, as a position with a negative version does.
+        # It is never cancelled, so constant changes cannot starve it.
         is_urgent = opens or self.has_news or any(position.version < 0 for position in positions)
         is_urgent |= not may_wait
         self.requests += 1
         try:
             with suppress(TimeoutError):
+                # `tell` cancels the request by making this timeout expire.
                 async with asyncio.timeout(None) as waiting:
                     self._waiting = None if is_urgent else waiting
                     updates = await self._client.follow(
@@ -83,11 +94,11 @@ class FollowSession:
                         opens=opens,
                         max_wait_s=0 if is_urgent else _MAX_WAIT_S,
                     )
-                    self._id, told = session, []
+                    self._id, unconfirmed = session, []
                     return updates
         except ConcurrentUpdateError:
             self._id = None
         finally:
             self._waiting = None
-            self._dirty.update(dict.fromkeys(told))
+            self._dirty.update(dict.fromkeys(unconfirmed))
         return []

@@ -1,5 +1,6 @@
-"""Gives each shard of the journal its own commits and its own session, so that a slow one delays
-only its partitions.
+"""Keeps a separate committer and journal follower for each shard of the journal.
+
+A slow shard therefore delays only its own partitions.
 """
 
 import asyncio
@@ -41,9 +42,8 @@ class ShardSession(NamedTuple):
 class ShardSessions:
     """Implements `Committer` for all shards, and follows their journals.
 
-    A shard costs nothing until this broker uses it.
-
-    Its loops begin once `may_start` is set, and end with `tasks`.
+    A shard's session is created when this broker first uses the shard. The session's loops begin
+    once `may_start` is set, and end with `tasks`.
     """
 
     adds_to_transactions = False
@@ -60,8 +60,11 @@ class ShardSessions:
         downloads: WalDownloads,
         max_stalled_batches: int,
     ) -> None:
-        """Shards whose owners are down or slow keep about `max_stalled_batches` together, so that
-        the others have room in the WAL buffer.
+        """Subscribes to the hosted `partitions`.
+
+        `max_stalled_batches` is roughly the most uncommitted batches that all shards with a slow or
+        unavailable coordinator may hold together. It leaves room in the WAL buffer for the other
+        shards.
         """
         self.may_start: Final = asyncio.Event()
         self._clients = clients
@@ -100,6 +103,7 @@ class ShardSessions:
         return session
 
     def refusal(self, partitions: Iterable[TopicIdPartition]) -> CommitResult | None:
+        """Returns the error of the first partition whose shard refuses new batches, or None."""
         refusals = {
             shard: refusal
             for shard, session in self._sessions.items()
@@ -121,10 +125,12 @@ class ShardSessions:
             session.committer.abandon(stored)
 
     def _max_stalled_in_shard(self) -> float:
+        """Returns one stalled shard's share of `max_stalled_batches`; a lone shard has no limit."""
         others = len(self._sessions) - 1
         return max(1, self._max_stalled_batches // others) if others > 0 else inf
 
     def _add(self, partition: Partition) -> None:
+        """Follows a hosted coordinated partition in the journal of its shard."""
         if isinstance(partition, CoordinatedPartition) and partition.writes_batches:
             tip, shard = partition.topic_id_partition, partition.info.shard
             # A topic that is deleted, and created again under its id, may have other shards.
@@ -138,6 +144,7 @@ class ShardSessions:
             self._sessions[shard].logs.remove(partition)
 
     async def _catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
+        """Waits for the partitions' logs to catch up, and returns the partitions still behind."""
         by_shard: defaultdict[int, list[TopicIdPartition]] = defaultdict(list)
         for partition in partitions:
             by_shard[self._shard_of(partition)].append(partition)

@@ -1,4 +1,8 @@
-"""Tells the cluster which running coordinators this broker cannot reach."""
+"""Tells the cluster which running coordinators this broker cannot reach.
+
+A broker's *vote* against a coordinator is that coordinator's address, listed as unreachable in the
+broker's registration.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection
@@ -25,20 +29,21 @@ _HOLD_S: Final = 30.0
 
 
 class CoordinatorVotes:
-    """Probes all coordinators while this broker's calls fail or any broker has a vote.
-
-    The owner enters `loop`.
+    """Probes all coordinators while this broker's calls fail or any broker has cast a vote.
 
     A broker votes against a coordinator only while it reaches another. The metadata service counts
-    the votes. Unless the coordinator owns a shard or is needed, a vote outlasts the fault, so that
-    no shard returns to a path that comes and goes.
+    the votes. A vote outlasts the fault by `_HOLD_S`, so that no shard moves back to a coordinator
+    whose network path comes and goes. It ends earlier if the coordinator answers and either owns a
+    shard or is needed because every coordinator that answers has this broker's vote.
+
+    The creator of this object must enter `loop`.
 
     Attributes:
-        announce: Set by the owner; puts the addresses into this broker's registration.
+        announce: Set by the creator; puts the addresses into this broker's registration.
     """
 
     def __init__(self, clients: ShardClients, view: ClusterView, peers: Peers) -> None:
-        """`peers` shows the votes to operators, since no channel to such a coordinator stays open."""
+        """`peers` shows the votes to operators, since no channel to an unreachable coordinator stays open."""
         self.announce: Callable[[Collection[str]], None] = lambda _: None
         self.loop = SupervisedLoop(
             "coordinator votes", self._review, interval_s=_INTERVAL_S, backoff_max_s=1.0
@@ -49,24 +54,28 @@ class CoordinatorVotes:
         self._held_until_s: dict[str, float] = {}
 
     async def _review(self) -> None:
-        voted = set(self._held_until_s).union(
+        """Probes the running coordinators, updates this broker's votes, and announces any change."""
+        voted_against = set(self._held_until_s).union(
             *(broker.feature_values(MISSED_COORDINATOR) for broker in self._view.live_brokers())
         )
-        if not (voted or any(map(self._clients.is_troubled, range(MAX_SHARDS)))):
+        if not (voted_against or any(map(self._clients.is_troubled, range(MAX_SHARDS)))):
             return
         shards = await self._clients.store.describe()
         addresses = sorted({*shards.candidates, *shards.unreachable})
         answers = await asyncio.gather(
-            *(self._answers(address, address in voted) for address in addresses)
+            *(self._answers(address, address in voted_against) for address in addresses)
         )
         reached = {address for address, answer in zip(addresses, answers, strict=True) if answer}
         now_s = asyncio.get_running_loop().time()
         votes = {address: end_s for address, end_s in self._held_until_s.items() if end_s > now_s}
         if reached and (silent := set(addresses) - reached):
+            # A coordinator that has died is not listed after the probe's wait, and gets no vote.
             shards = await self._clients.store.describe()
             silent &= {*shards.candidates, *shards.unreachable}
             votes |= dict.fromkeys(silent, now_s + _HOLD_S)
         owners = {shard.address for shard in shards.shards if shard.owner}
+        # A vote ends early if its coordinator answers and owns a shard, or if no coordinator that
+        # answers would otherwise be left without a vote.
         for address in reached if reached <= votes.keys() else reached & owners:
             votes.pop(address, None)
         for address in votes:
@@ -79,6 +88,10 @@ class CoordinatorVotes:
         self._held_until_s = votes
 
     async def _answers(self, address: str, has_vote: bool) -> bool:
+        """Pings a coordinator repeatedly, and returns whether it answers in time.
+
+        The time is shorter if some broker has already voted against the coordinator.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(_SECONDING_S if has_vote else _SILENCE_S):
                 while True:

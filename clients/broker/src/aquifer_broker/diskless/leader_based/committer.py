@@ -1,4 +1,9 @@
-"""The uploader's side of a commit: finds the leader and resends until there is a result."""
+"""The uploader's side of a commit in a leader-based topic.
+
+The *uploader* is the broker that stored a batch in a WAL file. It asks the partition's leader to
+append a placeholder for the batch, and resends that request until there is a result. A batch's
+*coordinates* (file, position, size and CRC) identify its commit.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -25,6 +30,14 @@ _NO_LEADER: Final = CommitResult(ErrorCode.not_leader_or_follower, "the partitio
 
 @dataclass(slots=True, eq=False)
 class _Pending:
+    """A batch that waits for the result of its commit.
+
+    Attributes:
+        resend: The timer that will send the batch again.
+        leader_epoch: The leader epoch of the latest attempt; -1 before the first.
+        first_leader_epoch: The leader epoch of the first attempt; -1 before it.
+    """
+
     batch: StoredBatch
     resend: _Resend | None = None
     leader_epoch: int = -1
@@ -72,17 +85,21 @@ class LeaderCommitter:
             pending.cancel_resend()
 
     async def receive(self, _sender: int, payload: memoryview) -> bytes:
-        """Handles COMMIT_RESULTS."""
+        """Handles a COMMIT_RESULTS request: completes batches, but retries those sent to a non-leader."""
         refused = []
-        for stored, result in decode_results(payload):
+        for coordinates, result in decode_results(payload):
             if result.error is ErrorCode.not_leader_or_follower:
-                refused.append((stored, result))
+                refused.append((coordinates, result))
             else:
-                self._complete(stored, result)
+                self._complete(coordinates, result)
         self._retry(refused)
         return b""
 
     def _send(self, batches: Iterable[_Pending]) -> None:
+        """Sends batches to their current leaders, and schedules a resend in case no result comes.
+
+        A batch whose partition has no leader counts as a failed attempt.
+        """
         leaders = Leaders(self._view)
         by_leader: dict[int, list[_Pending]] = {}
         for pending in batches:
@@ -93,12 +110,15 @@ class LeaderCommitter:
                 if pending.first_leader_epoch < 0:
                     pending.first_leader_epoch = epoch
         leaderless = by_leader.pop(NO_LEADER, ())
-        for leader, led in by_leader.items():
-            self._outbox.post_all(leader, map(_encoded, led), partial(self._undelivered, led))
-            self._send_later(led, _RESEND_S)
+        for leader, leader_batches in by_leader.items():
+            self._outbox.post_all(
+                leader, map(_encoded, leader_batches), partial(self._undelivered, leader_batches)
+            )
+            self._send_later(leader_batches, _RESEND_S)
         self._retry([(pending.batch.coordinates, _NO_LEADER) for pending in leaderless])
 
     def _send_later(self, batches: Sequence[_Pending], delay_s: float) -> None:
+        """Schedules the batches to be sent after `delay_s`, replacing their earlier timers."""
         waiting = dict.fromkeys(batches)
         timer = asyncio.get_running_loop().call_later(delay_s, lambda: self._send(tuple(waiting)))
         resend = _Resend(timer, waiting)
@@ -111,15 +131,19 @@ class LeaderCommitter:
         self._retry([(pending.batch.coordinates, result) for pending in batches])
 
     def _retry(self, failures: Iterable[tuple[Coordinates, CommitResult]]) -> None:
+        """Counts a failed attempt for each batch, and schedules a resend with a growing backoff.
+
+        A batch that has failed `_MAX_FAILURES` times is completed with its error instead.
+        """
         failed = []
-        for stored, result in failures:
-            if (pending := self._pending.get(stored)) is not None:
+        for coordinates, result in failures:
+            if (pending := self._pending.get(coordinates)) is not None:
                 pending.failures += 1
                 failed.append(pending)
                 if pending.failures >= _MAX_FAILURES:
-                    self._complete(stored, result)
+                    self._complete(coordinates, result)
         by_failures: dict[int, list[_Pending]] = {}
-        # A batch that is given up takes its successors with it.
+        # Giving up a batch also fails its producer's later batches, which then leave `_pending`.
         for retried in failed:
             if retried.batch.coordinates in self._pending:
                 by_failures.setdefault(retried.failures, []).append(retried)
@@ -132,6 +156,7 @@ class LeaderCommitter:
             pending.batch.on_result(result)
 
     def _follow_leaders(self, change: ClusterChange) -> None:
+        """Resends at once the pending batches whose partition has a new leader epoch."""
         if change.topics:
             leaders = Leaders(self._view)
             moved = [

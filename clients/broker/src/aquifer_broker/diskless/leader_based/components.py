@@ -29,7 +29,12 @@ Register = Callable[[WalFileId, int, Sequence[TopicIdPartition]], Awaitable[None
 
 
 class LeaderBasedComponents:
-    """Connects the uploader's `committer` to the leaders, whose `peer_handlers` receive its requests."""
+    """Builds both sides of a leader-based commit.
+
+    Attributes:
+        committer: The uploader's side, which asks leaders to append placeholders.
+        peer_handlers: The handlers of other brokers' commit requests and of their results.
+    """
 
     def __init__(
         self,
@@ -57,7 +62,11 @@ class LeaderBasedComponents:
         }
 
     def register(self, file: WalFileId, size_bytes: int, sections: Sequence[WalSection]) -> None:
-        """Registers an uploaded file after its commits. If that fails, the manager's scan finds the file."""
+        """Tells the WAL File Manager of an uploaded file, in the background.
+
+        A short delay lets the file's commits go first. A failure is ignored, because the manager's
+        scan finds the file.
+        """
         partitions = [section.topic_id_partition for section in sections]
 
         async def try_later() -> None:
@@ -68,6 +77,7 @@ class LeaderBasedComponents:
         self._tasks.start(try_later())
 
     async def _send(self, kind: RequestKind, broker_id: int, payload: bytes) -> None:
+        """Sends a request to a broker, or calls the handler directly if that broker is this one."""
         if kind is RequestKind.COMMIT_BATCHES:
             telemetry.COMMIT_REQUESTS.add(1)
         if broker_id == self._node_id:

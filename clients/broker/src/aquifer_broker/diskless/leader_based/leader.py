@@ -1,4 +1,10 @@
-"""The leader's side of a commit: appends placeholders in each producer's order."""
+"""The leader's side of a commit in a leader-based topic.
+
+The *uploader* is the broker that stored a batch in a WAL file. It asks the leader to append a
+*placeholder*, a log entry that holds the batch's *coordinates* (its file, position, size and CRC).
+The leader appends placeholders in each producer's order, and recognises a resent commit by its
+coordinates.
+"""
 
 import asyncio
 from collections import Counter
@@ -55,11 +61,10 @@ _Commits = Sequence[tuple[CommitRequest, Coordinates]]
 
 
 class CommitHandler:
-    """Serves commit requests. One task appends the batches of a request.
+    """Serves commit requests, and sends each batch's result as soon as it is known.
 
-    A batch that has to wait gets its own, so it delays no other.
-
-    Every batch gets its result as soon as it has one.
+    One task appends the batches of a request. A batch whose append has to wait gets a task of its
+    own, so that it delays no other batch.
     """
 
     def __init__(
@@ -84,56 +89,64 @@ class CommitHandler:
         partitions.on_role_changed(self._on_role_changed)
 
     async def receive(self, sender: int, payload: memoryview) -> bytes:
-        """Handles COMMIT_BATCHES."""
-        fresh = []
+        """Handles a COMMIT_BATCHES request: starts those of its commits that are not in progress.
+
+        The response is empty, because results travel in separate requests.
+        """
+        new_commits = []
         # Decoded first, so that a malformed request commits nothing.
         for commit in list(decode_commits(payload)):
-            stored = coordinates_of(commit.placeholder)
-            if (key := (stored, commit.leader_epoch)) not in self._in_progress:
+            coordinates = coordinates_of(commit.placeholder)
+            if (key := (coordinates, commit.leader_epoch)) not in self._in_progress:
                 self._in_progress.add(key)
-                fresh.append((commit, stored))
-        if fresh:
-            self._tasks.start(self._serve_request(sender, fresh))
+                new_commits.append((commit, coordinates))
+        if new_commits:
+            self._tasks.start(self._serve_request(sender, new_commits))
         return b""
 
     async def _serve_request(self, sender: int, commits: _Commits) -> None:
         with TRACER.start_as_current_span(semconv.DISKLESS_REPLICATE_SPAN.name):
-            if alone := await self._serve(sender, commits, may_wait=False):
-                await asyncio.wait(alone)
+            if waiting_tasks := await self._serve(sender, commits, may_wait=False):
+                await asyncio.wait(waiting_tasks)
 
-    async def _serve_alone(self, sender: int, commit: CommitRequest, stored: Coordinates) -> None:
-        await self._serve(sender, [(commit, stored)], may_wait=True)
+    async def _serve_alone(
+        self, sender: int, commit: CommitRequest, coordinates: Coordinates
+    ) -> None:
+        await self._serve(sender, [(commit, coordinates)], may_wait=True)
 
     async def _serve(
         self, sender: int, commits: _Commits, *, may_wait: bool
     ) -> list[asyncio.Task[None]]:
-        """Appends in order and awaits replication.
+        """Appends the commits in order, replies to each, and waits for their replication.
 
-        Returns the tasks of the batches that could not be appended at once.
+        Unless `may_wait` is set, a commit whose append would have to wait is handed to a new task.
+        Returns those tasks.
         """
-        replication, alone = PendingCommits(_REPLICATION_TIMEOUT_S), []
+        replication, waiting_tasks = PendingCommits(_REPLICATION_TIMEOUT_S), []
         produced_bytes: Counter[str] = Counter()
         # A follower's fetch completes a commit, but the result belongs to the commit's trace.
         in_trace: Callable[..., None] = copy_context().run
-        for commit, stored in commits:
-            reply = partial(self._reply, sender, stored, commit.leader_epoch)
+        for commit, coordinates in commits:
+            reply = partial(self._reply, sender, coordinates, commit.leader_epoch)
             try:
-                appended = await self._commit(commit, stored, may_wait=may_wait)
+                appended = await self._commit(commit, coordinates, may_wait=may_wait)
             except AquiferError as error:
                 reply(_failure(error))
                 continue
             except Exception:
-                # The uploader resends.
+                # No result is sent, so the uploader resends the commit.
                 logger.exception("commit_append_failed", partition=commit.partition)
-                self._in_progress.discard((stored, commit.leader_epoch))
+                self._in_progress.discard((coordinates, commit.leader_epoch))
                 continue
             if appended is None:
-                alone.append(self._tasks.start(self._serve_alone(sender, commit, stored)))
+                waiting_tasks.append(
+                    self._tasks.start(self._serve_alone(sender, commit, coordinates))
+                )
                 continue
             partition, info = appended
             if not info.duplicate:
-                produced_bytes[partition.topic_id_partition.topic] += stored.size_bytes
-                self._downloads.expect_soon(*stored[:3])
+                produced_bytes[partition.topic_id_partition.topic] += coordinates.size_bytes
+                self._downloads.expect_soon(*coordinates[:3])
             if commit.options.acks_all or not partition.acknowledge_early(info.last_offset):
                 on_outcome = partial(in_trace, _replicated, reply, info)
                 replication.add(partition, info.last_offset, commit.leader_epoch, on_outcome)
@@ -142,16 +155,22 @@ class CommitHandler:
         for topic, size_bytes in produced_bytes.items():
             produced(topic, size_bytes)
         await replication.wait()
-        return alone
+        return waiting_tasks
 
-    def _reply(self, sender: int, stored: Coordinates, epoch: int, result: CommitResult) -> None:
-        self._in_progress.discard((stored, epoch))
-        self._results.post(sender, encode_result(stored, result))
+    def _reply(
+        self, sender: int, coordinates: Coordinates, epoch: int, result: CommitResult
+    ) -> None:
+        self._in_progress.discard((coordinates, epoch))
+        self._results.post(sender, encode_result(coordinates, result))
 
     async def _commit(
-        self, commit: CommitRequest, stored: Coordinates, *, may_wait: bool
+        self, commit: CommitRequest, coordinates: Coordinates, *, may_wait: bool
     ) -> tuple[Replica, AppendInfo] | None:
-        """Appends one placeholder, or finds its earlier append. Returns None if it would have to wait and may not."""
+        """Appends one placeholder, or finds where an earlier attempt appended it.
+
+        Returns the partition and the append's result, or None if the append would have to wait and
+        `may_wait` is false.
+        """
         epoch = commit.leader_epoch
         partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
         if partition is ErrorCode.not_leader_or_follower:
@@ -159,30 +178,34 @@ class CommitHandler:
                 return None
             await self._await_new_log(commit)
             partition = self._partitions.leader_by_id(commit.topic_id, commit.partition, epoch)
-        # Without tiering, this broker has not applied the topic's configuration yet.
+        # A diskless log is always tiered. If this one is not, the broker has not applied the
+        # topic's configuration yet.
         if isinstance(partition, ErrorCode) or not partition.log.config.copied_to_remote:
             raise NotLeaderError(f"this broker does not lead the partition in epoch {epoch}")
-        # The view that made this broker the leader has the WAL floor of that moment or a later one (wal.md, W2).
+        # The WAL floor is the newest WAL epoch whose files can no longer be committed. The view that
+        # made this broker the leader has the floor of that moment or a later one (wal.md, W2).
         partition.log.diskless.raise_floor(self._view.wal_floor)
-        if (info := partition.log.diskless.find(stored)) is not None:
+        if (info := partition.log.diskless.find(coordinates)) is not None:
             return partition, info
         _check_history(partition, commit)
         is_ready = _is_ready(partition, commit)
         if not may_wait and (not is_ready or _append_may_wait(partition, commit)):
             return None
         if not is_ready:
-            await self._await_predecessor(partition, commit, stored)
+            await self._await_predecessor(partition, commit, coordinates)
         return partition, await self._append(partition, commit)
 
     async def _await_new_log(self, commit: CommitRequest) -> None:
-        """Waits while this broker creates a new partition's log.
+        """Waits for this broker to create the log, if the commit is for a brand-new partition.
 
-        A refusal would make producers refresh metadata and upload again, which starves the creation.
+        Refusing the commit would make producers refresh metadata and upload again, and that load
+        would starve the creation of logs.
         """
         topic = self._view.topic_by_id(commit.topic_id)
         if topic is None or (info := topic.partition(commit.partition)) is None:
             return
-        # Commits go to the leader of their epoch.
+        # Epoch 0 is a new partition's. Commits go to the leader of their epoch, so this broker is
+        # about to lead it.
         if info.leader_epoch == commit.leader_epoch == 0:
             created = self._new_logs.setdefault(topic.id_of(commit.partition), asyncio.Event())
             with suppress(TimeoutError):
@@ -194,9 +217,17 @@ class CommitHandler:
             created.set()
 
     async def _await_predecessor(
-        self, partition: Replica, commit: CommitRequest, stored: Coordinates
+        self, partition: Replica, commit: CommitRequest, coordinates: Coordinates
     ) -> None:
-        """Waits for an earlier batch, which may be travelling through another broker."""
+        """Waits for the producer's earlier batch, which may be travelling through another broker.
+
+        If that batch is still missing after `_GAP_WAIT_S`, the append may go ahead only if the
+        commit names no predecessor, and either the log knows the producer (so the append checks its
+        sequence) or this is an unknown producer's oldest outstanding batch.
+
+        Raises:
+            UnavailableError: The append must not go ahead.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(_GAP_WAIT_S):
                 await partition.wait_until(lambda: _is_ready(partition, commit))
@@ -205,15 +236,22 @@ class CommitHandler:
         is_known = partition.log.diskless.knows_producer(commit.placeholder.producer_id)
         if commit.predecessor is not None or not (
             is_known
-            or self._unknown.is_oldest(partition.topic_id_partition, commit.placeholder, stored)
+            or self._unknown.is_oldest(
+                partition.topic_id_partition, commit.placeholder, coordinates
+            )
         ):
             raise UnavailableError("an earlier batch of this producer was not committed; retry")
 
 
 def _is_ready(partition: Replica, commit: CommitRequest) -> bool:
-    """Whether the append can be decided now."""
+    """Returns whether the commit can be appended or refused without waiting for an earlier batch.
+
+    An idempotent producer's order follows from its sequence numbers. Any other producer's commit
+    names its predecessor.
+    """
     log = partition.log.diskless
     if not partition.leads_in(commit.leader_epoch):
+        # The append will be refused, so there is nothing to wait for.
         return True
     if commit.placeholder.producer_id >= 0:
         return not log.has_sequence_gap(commit.placeholder)
@@ -221,13 +259,23 @@ def _is_ready(partition: Replica, commit: CommitRequest) -> bool:
 
 
 def _check_history(partition: Replica, commit: CommitRequest) -> None:
-    """Refuses a resend that an earlier leader may have appended before this replica's local log begins."""
+    """Refuses a resent commit if this leader cannot tell whether it is a duplicate.
+
+    An earlier leader may have appended the batch below the start of this replica's local log, where
+    it cannot be looked up. Batches of idempotent producers, and those that were only ever sent in
+    this leader epoch, need no check.
+
+    Raises:
+        DeadlineExceededError: The batch may or may not be in the log.
+    """
     log = partition.log
     if commit.placeholder.producer_id >= 0 or commit.first_leader_epoch == commit.leader_epoch:
         return
-    start = log.diskless.history_start
-    epoch = log.leader_epochs.epoch_for_offset(start - 1)
-    if start > 0 and (epoch is None or epoch >= commit.first_leader_epoch):
+    local_start = log.diskless.history_start
+    epoch_before_start = log.leader_epochs.epoch_for_offset(local_start - 1)
+    if local_start > 0 and (
+        epoch_before_start is None or epoch_before_start >= commit.first_leader_epoch
+    ):
         raise DeadlineExceededError("the leader changed; the batch may or may not be in the log")
 
 
@@ -244,6 +292,7 @@ def _append_may_wait(partition: Replica, commit: CommitRequest) -> bool:
 def _replicated(
     reply: Callable[[CommitResult], None], info: AppendInfo, outcome: ErrorCode
 ) -> None:
+    """Replies with the outcome of a batch's replication, and with its offsets if it succeeded."""
     if outcome is ErrorCode.none:
         offsets = info.first_offset, info.log_append_time_ms, info.log_start_offset
         reply(CommitResult(outcome, None, *offsets))

@@ -1,7 +1,8 @@
-"""CommitRequest requests and their results, as they travel between brokers.
+"""Encodes the commit requests of leader-based topics, and their results, between brokers.
 
 Results are separate requests in the opposite direction rather than responses, so that a partition
-whose followers are slow delays no other. Either message may be lost; the uploader then resends.
+whose followers are slow delays no other. Either message may be lost; the broker that uploaded the
+batch then resends its commit.
 """
 
 import struct
@@ -24,7 +25,8 @@ class CommitRequest(NamedTuple):
 
     Attributes:
         first_leader_epoch: The epoch that the first attempt was addressed to.
-        predecessor: As in `StoredBatch`.
+        predecessor: The producer's previous batch, if it had no result yet. An idempotent batch
+            names itself if an earlier one failed.
     """
 
     topic_id: KafkaUuid
@@ -44,7 +46,7 @@ def encode_commit(  # noqa: PLR0917
     predecessor: Coordinates | None,
     options: ProduceOptions,
 ) -> bytes:
-    """The fields of a `CommitRequest`. A request is a concatenation of these."""
+    """Encodes the fields of one `CommitRequest`. A payload is a concatenation of such encodings."""
     length, text = _encode_text(options.transactional_id)
     fixed = _COMMIT.pack(
         partition.topic_id.raw,
@@ -62,20 +64,29 @@ def encode_commit(  # noqa: PLR0917
 
 
 def decode_commits(data: memoryview) -> Iterator[CommitRequest]:
-    """The commits of a request, in order."""
+    """Yields the commits of a request's payload, in order."""
     while data:
-        topic_id, partition, epoch, first_epoch, batch, follows, previous, acks, version, length = (
-            _COMMIT.unpack_from(data)
-        )
-        transactional_id, data = _decode_text(data[_COMMIT.size :], length)
+        (
+            topic_id,
+            partition,
+            epoch,
+            first_epoch,
+            placeholder,
+            has_predecessor,
+            predecessor,
+            acks_all,
+            version,
+            id_length,
+        ) = _COMMIT.unpack_from(data)
+        transactional_id, data = _decode_text(data[_COMMIT.size :], id_length)
         yield CommitRequest(
             KafkaUuid(topic_id),
             partition,
             epoch,
             first_epoch,
-            RecordBatch(batch),
-            Coordinates.decode(previous) if follows else None,
-            ProduceOptions(acks, version, transactional_id),
+            RecordBatch(placeholder),
+            Coordinates.decode(predecessor) if has_predecessor else None,
+            ProduceOptions(acks_all, version, transactional_id),
         )
 
 

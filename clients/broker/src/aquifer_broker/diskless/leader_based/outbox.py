@@ -43,23 +43,28 @@ class Outbox:
         return queue
 
     async def _flush(self, broker_id: int) -> None:
+        """Sends a broker's queued messages, split into requests of about `_REQUEST_BYTES`."""
         queue = self._queues.pop(broker_id)
         start = size_bytes = 0
-        told: set[Callable[[str], None]] = set()
+        notified: set[Callable[[str], None]] = set()
         for end, (message, _) in enumerate(queue, 1):
             size_bytes += len(message)
             if size_bytes >= _REQUEST_BYTES or end == len(queue):
-                await self._deliver(broker_id, queue[start:end], told)
+                await self._deliver(broker_id, queue[start:end], notified)
                 start, size_bytes = end, 0
 
     async def _deliver(
-        self, broker_id: int, queue: list[_Posted], told: set[Callable[[str], None]]
+        self, broker_id: int, queue: list[_Posted], notified: set[Callable[[str], None]]
     ) -> None:
+        """Sends messages as one request, and calls their failure callbacks if it fails.
+
+        `notified` collects the callbacks that were called, so that none is called twice.
+        """
         try:
             await self._send(broker_id, b"".join([message for message, _ in queue]))
         except UnavailableError as error:
             logger.warning("commit_message_not_delivered", broker_id=broker_id, error=str(error))
             for _, on_failure in queue:
-                if on_failure is not None and on_failure not in told:
-                    told.add(on_failure)
+                if on_failure is not None and on_failure not in notified:
+                    notified.add(on_failure)
                     on_failure(str(error))

@@ -1,4 +1,8 @@
-"""A leader's reports of the WAL files that its partition needs (rules W3 and W4 of docs/internals/wal.md)."""
+"""Builds a leader's report of the WAL files that its partition still needs.
+
+See rules W3 and W4 of docs/internals/wal.md. The *floor* is the newest WAL epoch whose files can no
+longer be committed.
+"""
 
 from aquifer_core.cluster_metadata.wal import WalReport
 
@@ -7,7 +11,10 @@ from aquifer_broker.log.base import Log
 
 
 def has_unrecorded_deletion(log: Log) -> bool:
-    """Whether this replica dropped records on the strength of a log start that a successor might not know."""
+    """Whether this replica dropped records above the log start that the metadata service has.
+
+    The next leader might not know that those records are deleted.
+    """
     dropped_below = min(log.log_start_offset, log.diskless.history_start)
     return log.tiering_enabled and log.diskless.recorded_start < dropped_below
 
@@ -15,8 +22,10 @@ def has_unrecorded_deletion(log: Log) -> bool:
 def has_passed_barrier(partition: Replica) -> bool:
     """Whether no replica that can be elected holds a placeholder that this leader lacks.
 
-    If the whole ISR crashes, the longest log wins, even one from outside the ISR. It cannot win
-    against a record committed in this epoch.
+    The whole ISR must have fetched in this leader's epoch. That is not enough if the whole ISR
+    crashes, because the longest log then wins the election, even one from outside the ISR. So one
+    of these must hold too: there was no earlier leader, a record was committed in this epoch (no
+    older log can win against it), or every follower has fetched without diverging.
     """
     return partition.is_epoch_established and (
         partition.leader_epoch == 0
@@ -26,12 +35,12 @@ def has_passed_barrier(partition: Replica) -> bool:
 
 
 def report(partition: Replica, floor: int) -> WalReport | None:
-    """Refuses WAL files up to the epoch `floor` and lists those in use, in one step.
+    """Raises the log's WAL floor to `floor` and lists the WAL files that it uses, in one step.
 
     Returns None if the partition must not report yet.
 
     Raises:
-        CorruptRecordError: The references are unknown.
+        CorruptRecordError: The log cannot tell which files it refers to.
     """
     log = partition.log
     if not has_passed_barrier(partition) or not log.is_online or has_unrecorded_deletion(log):

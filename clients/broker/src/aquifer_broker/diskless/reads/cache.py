@@ -1,4 +1,8 @@
-"""One cache of WAL bytes for a broker, by file and range: the newest in memory, older ones on disk."""
+"""A broker's cache of byte ranges of WAL files: the newest in memory, older ones on disk.
+
+An *extent* is one cached range, which holds whole batches. A *spill* is a local file to which
+extents are moved from memory.
+"""
 
 import itertools
 import os
@@ -24,7 +28,7 @@ from aquifer_broker.log.segments.log_file import LogFile
 logger = structlog.get_logger(__name__)
 
 _MEMORY_BYTES: Final = 64 << 20
-_EXTENT_BYTES: Final = 512
+_EXTENT_OVERHEAD_BYTES: Final = 512
 # Each takes about 300 bytes of memory while its bytes are on disk.
 _MAX_EXTENTS: Final = 1 << 19
 _MAX_FILE_BYTES: Final = 64 << 20
@@ -32,6 +36,8 @@ _MIN_FILES: Final = 16
 _MAX_RESERVE_BYTES: Final = 1 << 30
 _MIN_FREE_INODES: Final = 1024
 _CHECK_EVERY_BYTES: Final = 256 << 10
+# A size limit that even empty spills exceed.
+_EVICT_ALL: Final = -1
 _START: Final = attrgetter("start")
 
 
@@ -70,7 +76,8 @@ class WalCache:
         self.directory = directory
         self.size_bytes = 0
         self._capacity_bytes = self._limit_bytes = capacity_bytes
-        # By position. None lies within another, so the ends are in order too.
+        # Each file's extents are sorted by start. No extent lies within another, so their ends are
+        # in order too.
         self._extents: dict[WalFileId, list[_Extent]] = {}
         self._in_memory: deque[_Extent] = deque()
         self._memory_bytes = 0
@@ -86,19 +93,22 @@ class WalCache:
         return self._limit_bytes > 0
 
     def put(self, file: WalFileId, start: int, data: Buffer) -> None:
-        """Takes whole batches, in place of the extents that hold them or that they cover."""
+        """Caches whole batches that begin at position `start` of a WAL file.
+
+        The new extent replaces the extents that contain it and those that it contains.
+        """
         added = _Extent(file, start, start + len(data), memoryview(data))
         extents = self._extents.setdefault(file, [])
-        first = last = bisect_left(extents, start, key=_START)
-        while first and extents[first - 1].end >= added.end:
-            first -= 1
-        while last < len(extents) and (
-            extents[last].end <= added.end or extents[last].start == start
+        replace_from = replace_to = bisect_left(extents, start, key=_START)
+        while replace_from and extents[replace_from - 1].end >= added.end:
+            replace_from -= 1
+        while replace_to < len(extents) and (
+            extents[replace_to].end <= added.end or extents[replace_to].start == start
         ):
-            last += 1
-        extents[first:last] = [added]
+            replace_to += 1
+        extents[replace_from:replace_to] = [added]
         self._in_memory.append(added)
-        self._memory_bytes += len(data) + _EXTENT_BYTES
+        self._memory_bytes += len(data) + _EXTENT_OVERHEAD_BYTES
         if self._memory_bytes > _MEMORY_BYTES:
             self._free_memory()
 
@@ -115,7 +125,11 @@ class WalCache:
         return extent.data[position : position + size_bytes]
 
     async def load(self, stored: Coordinates) -> Buffer | None:
-        """A batch from memory, or verified from the disk."""
+        """Returns a batch from memory or from disk, or None if it is not cached.
+
+        A batch from disk is checked against its CRC. If it is damaged or unreadable, its extent is
+        dropped and the result is None.
+        """
         file, position, size_bytes, crc = stored
         extent = self._extent_of(file, position, size_bytes)
         if extent is None or extent.spill is None:
@@ -129,15 +143,16 @@ class WalCache:
         return None
 
     def on_log_grown(self, size_bytes: int) -> None:
-        """Frees space in step with appends to the logs, which may fill a small disk faster than a
-        periodic check notices.
+        """Counts bytes appended to the logs, and checks the free space at intervals of bytes.
+
+        Appends may fill a small disk faster than the periodic check notices.
         """
         self._unchecked_bytes += size_bytes
         if self._spills and self._unchecked_bytes >= _CHECK_EVERY_BYTES:
             self.give_way()
 
     def give_way(self) -> None:
-        """Measures the free space, and evicts files until the cache is within its share of it."""
+        """Measures the disk's free space, and evicts spills until the cache is within its share."""
         had_room, self._unchecked_bytes = self.has_room, 0
         self._limit_bytes = min(self._capacity_bytes, self._share_of_disk())
         self._shrink_to(self._limit_bytes)
@@ -149,25 +164,27 @@ class WalCache:
             )
 
     def retain(self, oldest_epoch: int, floor: int) -> None:
-        """Evicts WAL files of earlier epochs.
+        """Evicts the data of WAL files from epochs before `oldest_epoch`.
 
-        Those above the WAL floor stay in memory, since they can still be committed.
+        Files from epochs after `floor` stay in memory, since their batches can still be committed.
 
-        Also closes all descriptors, so that files which were deleted from outside free their space.
+        It also closes all spills' descriptors, so that a spill which was deleted from outside the
+        broker frees its space.
         """
         for spill in tuple(self._spills):
             if spill.newest_epoch < oldest_epoch:
                 self._evict(spill)
             spill.file.close()
         while self._in_memory and self._in_memory[0].file.epoch < min(oldest_epoch, floor + 1):
-            self._forget(self._take_oldest()[0])
+            self._forget(self._pop_oldest()[0])
 
     def move_to(self, directory: Path) -> None:
-        """Gives up the files, and writes new ones elsewhere."""
-        self._shrink_to(-1)
+        """Deletes all spills, and writes later ones to `directory`."""
+        self._shrink_to(_EVICT_ALL)
         self.directory = directory
 
     def _extent_of(self, file: WalFileId, position: int, size_bytes: int) -> _Extent | None:
+        """Returns the extent that contains the whole range, or None."""
         if (extents := self._extents.get(file)) is None:
             return None
         extent = extents[0]
@@ -175,55 +192,57 @@ class WalCache:
             extent = extents[bisect_right(extents, position, 1, key=_START) - 1]
         return extent if extent.start <= position <= extent.end - size_bytes else None
 
-    def _take_oldest(self) -> tuple[_Extent, memoryview]:
+    def _pop_oldest(self) -> tuple[_Extent, memoryview]:
         extent = self._in_memory.popleft()
         data = extent.data
         assert data is not None
-        self._memory_bytes -= len(data) + _EXTENT_BYTES
+        self._memory_bytes -= len(data) + _EXTENT_OVERHEAD_BYTES
         return extent, data
 
     def _free_memory(self) -> None:
-        """Moves the oldest extents to disk, a few more than needed so that they share a write.
+        """Moves the oldest extents from memory to disk, or drops them if the disk cannot take them.
 
-        The newest stays for its readers.
+        It frees 1/64 of the memory limit more than is needed, so that several extents share a
+        write. The newest extent is never dropped, because its readers still need it.
         """
         self.give_way()
-        max_bytes = min(_MAX_FILE_BYTES, self._limit_bytes // _MIN_FILES)
+        max_spill_bytes = min(_MAX_FILE_BYTES, self._limit_bytes // _MIN_FILES)
         while self._memory_bytes > _MEMORY_BYTES - _MEMORY_BYTES // 64:
-            taken = [self._take_oldest()]
+            taken = [self._pop_oldest()]
             size_bytes = len(taken[0][1])
-            while self._in_memory and size_bytes < min(max_bytes, _MEMORY_BYTES // 64):
-                taken.append(self._take_oldest())
+            while self._in_memory and size_bytes < min(max_spill_bytes, _MEMORY_BYTES // 64):
+                taken.append(self._pop_oldest())
                 size_bytes += len(taken[-1][1])
-            if self._try_disk(taken, size_bytes, max_bytes):
+            if self._try_spill(taken, size_bytes, max_spill_bytes):
                 continue
             if not self._in_memory:
                 newest, data = taken.pop()
                 self._in_memory.append(newest)
-                self._memory_bytes += len(data) + _EXTENT_BYTES
+                self._memory_bytes += len(data) + _EXTENT_OVERHEAD_BYTES
             for extent, _ in taken:
                 self._forget(extent)
             if len(self._in_memory) == 1:
                 return
 
-    def _try_disk(
-        self, taken: list[tuple[_Extent, memoryview]], size_bytes: int, max_bytes: int
+    def _try_spill(
+        self, taken: list[tuple[_Extent, memoryview]], size_bytes: int, max_spill_bytes: int
     ) -> bool:
-        """Writes extents to disk, if they fit.
+        """Appends the `taken` extents to a spill, evicting old spills to make room.
 
-        After a disk error the files are deleted, leaving the space to the logs.
+        Returns False if they exceed the cache's limit or the write fails. After a failed write all
+        spills are deleted, which leaves the space to the logs.
         """
         if size_bytes > self._limit_bytes:
             return False
         self._shrink_to(self._limit_bytes - size_bytes)
         try:
-            spill = self._spill_to_extend(max_bytes)
+            spill = self._spill_to_extend(max_spill_bytes)
             position = spill.file.append([data for _, data in taken], size_bytes)
         except (OSError, TooManyOpenFilesError) as error:
             if not self._is_failing:
                 logger.error("diskless_cache_failed", path=str(self.directory), error=str(error))
             self._is_failing = True
-            self._shrink_to(-1)
+            self._shrink_to(_EVICT_ALL)
             return False
         for extent, data in taken:
             extent.data, extent.spill, extent.position = None, spill.file, position
@@ -236,7 +255,10 @@ class WalCache:
         return True
 
     def _spill_to_extend(self, max_bytes: int) -> _Spill:
-        """Chooses the file to append to. Files are evicted whole, so each must be a small part of the cache."""
+        """Returns the last spill, or a new one if the last has reached `max_bytes` or was deleted.
+
+        Spills are evicted whole, so each must be a small part of the cache.
+        """
         if self._spills:
             last = self._spills[-1]
             if last.file.size_bytes < max_bytes and exists(last.file.path):
@@ -247,6 +269,10 @@ class WalCache:
         return self._spills[-1]
 
     def _share_of_disk(self) -> int:
+        """Returns the bytes that the cache may use: half of what the logs and a reserve leave free.
+
+        Returns 0 if the disk cannot be measured or is short of inodes.
+        """
         try:
             disk = os.statvfs(self.directory.parent)
         except OSError:
@@ -258,6 +284,7 @@ class WalCache:
         return max(0, disk.f_bavail * disk.f_frsize + self.size_bytes - reserve_bytes) // 2
 
     def _shrink_to(self, size_bytes: int) -> None:
+        """Evicts the oldest spills until the disk use and the number of extents are within limits."""
         while self._spills and (
             self.size_bytes > size_bytes or self._spilled_extents > _MAX_EXTENTS
         ):
