@@ -1,4 +1,9 @@
-"""Decides when a partition stops needing a WAL file (rule W6 of docs/internals/wal.md)."""
+"""Decides when a partition stops needing a WAL file (rule W6 of docs/internals/wal.md).
+
+To *release* offsets is to note that their records are deleted or are in remote segments, so that
+their batches in WAL files are not needed. The *recorded* log start is the one that the metadata
+service has. Deleted records at or above the *kept start* are still in the trash.
+"""
 
 import asyncio
 from typing import Final
@@ -19,8 +24,11 @@ def is_release_due(log: Log) -> bool:
 
 
 async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
-    """Releases what is below the recorded log start and not kept for the trash, then what finished
-    segments of this lineage cover without a gap.
+    """Advances a log's released offset as far as the metadata service allows.
+
+    First the log adopts the recorded log start, and releases the deleted records that the trash
+    does not keep. Then it releases the offsets that finished remote segments with matching leader
+    epochs cover without a gap.
 
     Raises:
         AquiferError: The metadata is unavailable; progress so far is kept.
@@ -28,18 +36,19 @@ async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             kind, start = kind_of_log(log), log.diskless.recorded_start
-            # The question is needless if the log would not follow a higher answer.
+            # Some kinds of log would not adopt a higher recorded start, so they need not ask.
             if kind.adopted_start(log, start + 1) > start:
                 start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
             start = kind.adopted_start(log, start)
             if start > log.log_start_offset:
+                # A recorded start does not delete records of leader epochs that began after it.
                 recorded = await metadata.recorded_log_start(log.topic_id_partition)
-                shared = (
+                valid_start = (
                     recorded.within(log.leader_epochs.entries, log.log_end_offset)
                     if recorded
                     else 0
                 )
-                start = max(shared, log.log_start_offset)
+                start = max(valid_start, log.log_start_offset)
             log.diskless.recorded_start = start
             await log.increase_log_start_offset(
                 min(start, log.high_watermark), reason="recorded log start"
@@ -55,6 +64,10 @@ async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
 
 
 async def _release_next_segment(log: Log, metadata: RemoteLogMetadataManager) -> bool:
+    """Releases the offsets of the remote segment that holds the first unreleased offset.
+
+    Only committed offsets within one leader epoch are released. Returns whether there was progress.
+    """
     offset = max(log.diskless.released_offset, log.diskless.history_start)
     epoch = log.leader_epochs.epoch_for_offset(offset)
     if epoch is None or offset >= log.high_watermark:
@@ -62,7 +75,7 @@ async def _release_next_segment(log: Log, metadata: RemoteLogMetadataManager) ->
     segment = await metadata.remote_log_segment_metadata(log.topic_id_partition, epoch, offset)
     if segment is None or log.leader_epochs.epoch_for_offset(offset) != epoch:
         return False
-    # Two logs hold the same records as long as both are in the same leader epoch.
+    # The segment and this log hold the same records only as long as both are in `epoch`.
     end = min(
         segment.end_offset + 1,
         log.high_watermark,

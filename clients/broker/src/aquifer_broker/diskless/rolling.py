@@ -2,8 +2,11 @@
 
 A roll costs the same whatever the segment holds: a copy, a share of a merge, a deletion and their
 history. Putting it off costs the storage of WAL files, which grows with the delay. So a segment
-that is due waits for its turn, and the less it holds, the fewer turns there are.
-docs/internals/wal.md has the resulting bounds.
+that is *due* (old enough to roll) waits in a queue. Each queue earns *turns* at a fixed rate, a
+roll uses one turn, and the queue of small segments earns the fewest. docs/internals/wal.md has the
+resulting bounds.
+
+A WAL epoch is numbered by its start in milliseconds, so epochs and times can be compared.
 """
 
 import heapq
@@ -46,7 +49,7 @@ class _Queue(Enum):
     ORDINARY = 1.0
     SMALL = 20.0
     FOLLOWED = inf
-    """Their rolls tier nothing, so they wait for the leader's."""
+    """Segments of logs that another broker tiers. Their rolls tier nothing, so they earn no turns."""
 
 
 class OpenSegment(NamedTuple):
@@ -72,7 +75,12 @@ class RollBudget:
         self._turns = dict.fromkeys(_Queue, 0.0)
 
     def choose(self, segments: Iterable[OpenSegment]) -> list[OpenSegment]:
-        """Takes all active segments of the broker, and returns those to roll, oldest first within each queue."""
+        """Returns those of the broker's active `segments` that should roll, oldest first per queue.
+
+        A due segment waits for a turn only in a crowded queue, and only until its latest age;
+        otherwise it counts as urgent. That latest age is also stored in the segment's
+        `deferred_age_ms`.
+        """
         now_ms, now_s = self._clock.now_ms(), self._clock.monotonic_s()
         passed_s, self._chosen_s = min(now_s - self._chosen_s, _MAX_SAVED_S), now_s
         queues: dict[_Queue, list[OpenSegment]] = {queue: [] for queue in _Queue}
@@ -105,9 +113,11 @@ class RollBudget:
     def _take_turns(
         self, queue: _Queue, due: list[OpenSegment], almost_due: list[OpenSegment], passed_s: float
     ) -> list[OpenSegment]:
-        """A roll whose turn has come takes the next ones with it.
+        """Credits a queue with the turns earned in `passed_s`, and returns the segments to roll.
 
-        Their turns are owed, so none rolls later than it would alone.
+        Segments roll in groups of `_GROUP` as soon as one turn is available, so the balance of
+        turns may become negative. That way no segment rolls later than it would alone. Almost due
+        segments that this broker tiers fill up a group.
         """
         turns = min(self._turns[queue], 1) + passed_s / queue.value
         if queue is _Queue.URGENT:
@@ -115,16 +125,16 @@ class RollBudget:
         chosen = []
         if due and turns >= 1:
             chosen = heapq.nsmallest(max(int(turns), _GROUP), due, key=_first_batch_ms)
-            led = (segment for segment in almost_due if segment.is_led)
-            chosen += heapq.nsmallest(_GROUP - len(chosen), led, key=_first_batch_ms)
+            tiered_here = (segment for segment in almost_due if segment.is_led)
+            chosen += heapq.nsmallest(_GROUP - len(chosen), tiered_here, key=_first_batch_ms)
         self._turns[queue] = turns - len(chosen)
         return chosen
 
     def _due_age_ms(self, log: Log) -> int:
-        """The age at which a segment is due.
+        """Returns the age at which a log's active segment is due.
 
-        It is up to half less for a partition's first one, so that a topic's partitions differ from
-        then on.
+        For a partition's first segment the age is shortened by up to half, depending on the
+        partition number, so that a topic's partitions roll at different times from then on.
         """
         age_ms = self._segment_ms
         if not log.active_base_offset:
@@ -132,22 +142,27 @@ class RollBudget:
         return min(age_ms, log.config.max_segment_ms)
 
     def _latest_age_ms(self, segment: OpenSegment, due_ms: int, now_ms: int) -> int:
-        """The age at which a segment stops waiting."""
+        """Returns the age at which a due segment rolls even if its turn has not come.
+
+        The wait beyond `due_ms` is limited by `max_delay_ms`, by `segment.ms` and by the topic's
+        retention. A compacted topic with a `max.compaction.lag.ms` does not wait at all.
+        """
         log, batches, _ = segment
         config = log.config
         has_deadline = config.compact and config.max_compaction_lag_ms < LONG_MAX
         delay_ms = 0 if has_deadline else min(self._max_delay_ms, config.segment_ms - due_ms)
-        retained_ms = due_ms + _spread(log, min(delay_ms, _retention_delay_ms(config, due_ms)))
-        if (before_ms := batches.deferred_age_ms) is not None:
+        retention_age_ms = due_ms + _spread(log, min(delay_ms, _retention_delay_ms(config, due_ms)))
+        if (previous_latest_ms := batches.deferred_age_ms) is not None:
             # As in Kafka, a shortened retention applies by the next check. It must not roll a whole topic at once.
-            checked_ms = now_ms - batches.started_ms + _spread(log, self._retention_check_ms)
-            retained_ms = max(retained_ms, min(before_ms, checked_ms))
-        return min(retained_ms, due_ms + _spread(log, delay_ms))
+            age_at_check_ms = now_ms - batches.started_ms + _spread(log, self._retention_check_ms)
+            retention_age_ms = max(retention_age_ms, min(previous_latest_ms, age_at_check_ms))
+        return min(retention_age_ms, due_ms + _spread(log, delay_ms))
 
 
 def _spread(log: Log, delay_ms: int) -> int:
-    """Shortens a delay by up to a third, so that it ends at different times for partitions that
-    were written together.
+    """Shortens a delay by up to a third, by an amount that is fixed for each partition.
+
+    The delays of partitions that were written together then end at different times.
     """
     tip = log.topic_id_partition
     phase = (int.from_bytes(tip.topic_id.raw[-2:]) + tip.partition) * _GOLDEN_RATIO % 1
@@ -155,6 +170,11 @@ def _spread(log: Log, delay_ms: int) -> int:
 
 
 def _queue_of(segment: OpenSegment) -> _Queue:
+    """Returns the queue in which an active segment waits for its roll.
+
+    A segment is urgent if it is full, holds records that are no longer needed, or has reached a
+    tenth of the topic's size retention.
+    """
     log, batches, is_led = segment
     size_bytes, count = batches.logical_bytes, len(batches.files)
     # Only a rolled segment can be dropped, so records that are deleted, or tiered by another broker, call for a roll.
@@ -174,21 +194,23 @@ def _queue_of(segment: OpenSegment) -> _Queue:
 
 
 def _retention_delay_ms(config: LogConfig, due_ms: int) -> int:
-    """The delay that retention allows.
+    """Returns the longest delay of a due segment's roll that the topic's retention allows.
 
-    A segment expires by its newest record, so a delay keeps the older ones longer.
+    A segment expires by its newest record, so a delay keeps its older records longer. The delay is
+    therefore limited to a tenth of the retention time.
     """
     minutes, delay_ms = config.remote_log_retention_minutes, LONG_MAX
     retention_ms = config.retention_ms if minutes is None else minutes * 60_000
     if config.delete and retention_ms >= 0:
         delay_ms = retention_ms // _SHARE_OF_RETENTION
     if config.local_retention_ms >= 0:
-        # Its check would roll all segments of that age together.
+        # The local retention check would roll all segments of that age together, so roll earlier.
         delay_ms = min(delay_ms, max(0, config.local_retention_ms - due_ms))
     return delay_ms
 
 
 def _retention_bytes(config: LogConfig) -> int:
+    """Returns the topic's size retention, or -1 if it has none."""
     if not config.delete:
         return -1
     remote_bytes = config.remote_log_retention_bytes
@@ -196,8 +218,9 @@ def _retention_bytes(config: LogConfig) -> int:
 
 
 def _first_batch_ms(segment: OpenSegment) -> int:
-    """When a segment's first batch was written.
+    """Returns when a segment's first batch was written.
 
-    A WAL epoch is numbered by its start, and is earlier if the log was loaded since.
+    If the log was loaded since then, `started_ms` is too late, and the start of the oldest WAL
+    epoch is the better estimate.
     """
     return min(segment.batches.started_ms, segment.batches.oldest_epoch)

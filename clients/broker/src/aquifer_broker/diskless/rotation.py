@@ -1,6 +1,6 @@
-"""Recognizes a producer that sends one partition in each request, as librdkafka does, and finds the
-rate of uploads that it needs.
+"""Finds the upload rate needed by a producer that sends only one partition in each request.
 
+librdkafka is such a producer. Its *window* is the number of requests that it may have in flight.
 With a full window, its partitions take turns. A record waits for its partition's turn, however
 small the load is, and that time follows from the number of partitions. No timestamp is needed.
 """
@@ -24,28 +24,32 @@ class Rotation:
     """The partitions that one connection has written in the last five to ten seconds. Times are the event loop's."""
 
     _partitions: set[TopicIdPartition] = field(default_factory=set)
-    _earlier_count: int = 0
+    _previous_period_count: int = 0
     _period_ends_s: float = -inf
-    _combines: bool = False
+    _combines_partitions: bool = False
 
     def note_request(self, partitions: Sequence[TopicIdPartition], now_s: float) -> None:
-        """Notes the diskless partitions of a request."""
-        self._combines |= len(partitions) > 1
-        if self._combines:
+        """Adds a request's diskless partitions to those of the current five-second period.
+
+        Tracking ends for good once a request has several partitions.
+        """
+        self._combines_partitions |= len(partitions) > 1
+        if self._combines_partitions:
             return
         if now_s >= self._period_ends_s:
             is_recent = now_s < self._period_ends_s + _PERIOD_S
-            self._earlier_count = len(self._partitions) if is_recent else 0
+            self._previous_period_count = len(self._partitions) if is_recent else 0
             self._partitions, self._period_ends_s = set(), now_s + _PERIOD_S
         self._partitions.update(partitions)
 
     def uploads_per_s(self, window_requests: int) -> float:
-        """How many full windows a second give each partition its turn in time.
+        """Returns the uploads a second that give every partition a turn within `_ROUND_S`.
 
-        It is 0 if a window holds all partitions, if the producer combines them, and for a window of
-        one: kafka-go then opens further connections.
+        Each upload serves one window of `window_requests` requests. Returns 0 if one window holds
+        all partitions, if the producer combines partitions in a request, or if the window is one
+        request: kafka-go then opens further connections.
         """
-        partitions = max(len(self._partitions), self._earlier_count)
-        if self._combines or not 1 < window_requests < partitions:
+        partitions = max(len(self._partitions), self._previous_period_count)
+        if self._combines_partitions or not 1 < window_requests < partitions:
             return 0.0
         return partitions / window_requests / _ROUND_S

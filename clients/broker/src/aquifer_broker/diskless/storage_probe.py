@@ -21,21 +21,22 @@ def probe_sections(partition: TopicIdPartition) -> list[WalSection]:
 async def probe_storage(
     node_id: int, view: ClusterView, stores: Mapping[Sequencer, PatientStore]
 ) -> None:
-    """Uploads a tiny file for some diskless partition.
+    """Tests the store by uploading a tiny WAL file, and clears the stores' failures if that works.
 
-    That may queue behind the broker's other uploads, so the success of one of those counts too.
+    The probe may queue behind the broker's other uploads, so the success of any of those ends the
+    test too. Nothing is uploaded if the cluster has no diskless topic.
 
     Raises:
-        AquiferError: The upload failed.
+        AquiferError: The probe's upload failed.
     """
     diskless = (topic for topic in view.topics.values() if kind_of(topic.configs).is_diskless)
     if (topic := next(diskless, None)) is not None:
         store = stores[kind_of(topic.configs).sequencer]
         file = WalFileId(view.wal_epoch, node_id, max(view.broker_epoch, 0), secrets.randbits(61))
         probe = asyncio.create_task(store.direct.put(file, probe_sections(topic.id_of(0))))
-        others = [each.next_upload() for each in stores.values()]
+        other_uploads = [each.next_upload() for each in stores.values()]
         try:
-            await asyncio.wait([probe, *others], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([probe, *other_uploads], return_when=asyncio.FIRST_COMPLETED)
         finally:
             probe.cancel()
             await asyncio.gather(probe, return_exceptions=True)

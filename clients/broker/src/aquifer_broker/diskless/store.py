@@ -1,4 +1,4 @@
-"""Connects a broker to the storage replicas that hold its WAL files."""
+"""Connects a broker to the replicas of the storage service that write and read its WAL files."""
 
 import asyncio
 import time
@@ -33,9 +33,9 @@ _SLOW_S: Final = 2.0
 
 
 class ZonePreferringStore:
-    """Uses the replicas of this broker's zone, and any replica for a while after they fail.
+    """Uses the storage replicas in this broker's zone, and `fallback` for a while after they fail.
 
-    Those that are slow but finish other calls have not failed.
+    A slow call does not count as a failure while the zone's replicas keep finishing other calls.
     """
 
     def __init__(self, zone: WalStore, fallback: WalStore) -> None:
@@ -56,6 +56,7 @@ class ZonePreferringStore:
     async def _call[T](
         self, operation: Callable[[WalStore], Awaitable[T]], transfers: Transfers, size_bytes: int
     ) -> T:
+        """Runs `operation` in the zone, or on the fallback if the zone fails or failed recently."""
         if time.monotonic() >= self._avoid_until_s:
             try:
                 async with transfers.run(size_bytes, _ZONE_TIMEOUT_S):
@@ -105,6 +106,12 @@ class PatientStore:
         return await self._call(lambda: self.direct.read(file, position, size))
 
     async def _call[T](self, operation: Callable[[], Awaitable[T]]) -> T:
+        """Runs `operation`, and retries it for up to `_PATIENCE_S` while the store is unavailable.
+
+        That time counts from the call's start or from the outage's, whichever is earlier, so calls
+        fail at once during a long outage. A missing or corrupt file is not counted as a failure of
+        the store.
+        """
         started_s = self._started_s[operation] = time.monotonic()
         try:
             while True:
@@ -128,7 +135,11 @@ class PatientStore:
 async def connect_store(
     running: AsyncExitStack, cluster_id: str, properties: Mapping[str, str], zone: Sequence[str]
 ) -> WalStore | None:
-    """Connects with the gRPC storage plugin's `properties`; None if neither they nor `zone` name an endpoint."""
+    """Connects to the storage service, and returns None if no endpoint is configured.
+
+    `properties` are those of the gRPC storage plugin. `zone` lists the endpoints in this broker's
+    zone, which are preferred to the endpoints in `properties`. `running` closes the channels.
+    """
     stores = []
     for endpoints in filter(None, (",".join(zone), properties.get("endpoints"))):
         config = RemoteRoleConfig.parse({**properties, "endpoints": endpoints})

@@ -23,12 +23,17 @@ _FILES_WHILE_SLOW: Final = 3
 
 
 class StorePace:
-    """What the store takes from one WAL writer. Times are the event loop's.
+    """Estimates how much the store can take from one WAL writer. Times are the event loop's.
+
+    The *horizon* is the time that an upload should take when `limit_bytes` are under way. The limit
+    follows the bytes that were stored within the last horizon. Small uploads measure the store's
+    latency. An upload is *overtaken* if a later one of similar size finished in half its time, so
+    its delay says nothing about the link.
 
     Attributes:
         limit_bytes: How much may be in files that are not stored yet. It doubles in a round trip
             while uploads are in time.
-        small_stored_s: When the store's latency was last measured.
+        small_stored_s: When a small upload last finished, and so measured the store's latency.
     """
 
     def __init__(self, transfers: Transfers) -> None:
@@ -36,10 +41,10 @@ class StorePace:
         self.small_stored_s = -inf
         self._transfers = transfers
         self._latencies_s: deque[float] = deque([0.0], maxlen=4)
-        self._taken_s: deque[float] = deque([0.0] * 3, maxlen=3)
+        self._durations_s: deque[float] = deque([0.0] * 3, maxlen=3)
         self._recent: deque[tuple[float, int]] = deque()
         self._recent_bytes = 0
-        self._full_until_s = self._next_start_s = -inf
+        self._link_full_until_s = self._next_start_s = -inf
 
     @property
     def horizon_s(self) -> float:
@@ -59,8 +64,11 @@ class StorePace:
 
     def slow_s(self, now_s: float) -> float:
         """How long uploads take, if that is slow; otherwise 0. A single one that hangs does not count."""
-        second = next(islice(self._transfers, 1, None), None)
-        taken_s = max(median(self._taken_s), 0.0 if second is None else now_s - second.started_s)
+        second_oldest = next(islice(self._transfers, 1, None), None)
+        taken_s = max(
+            median(self._durations_s),
+            0.0 if second_oldest is None else now_s - second_oldest.started_s,
+        )
         return taken_s if taken_s > SLOW_S else 0.0
 
     def spacing_s(self, now_s: float) -> float:
@@ -68,21 +76,21 @@ class StorePace:
         return self.slow_s(now_s) / _FILES_WHILE_SLOW
 
     def take_start_s(self, size_bytes: int, now_s: float) -> float:
-        """When a large upload starts.
+        """Reserves and returns the time at which a large upload may start.
 
-        On a full link, files that start together would end together, and leave it idle for a round
-        trip.
+        While the link is full, starts are spaced out in proportion to the files' sizes. Files that
+        start together would end together, and leave the link idle for a round trip.
         """
-        start_s = max(now_s, self._next_start_s) if now_s < self._full_until_s else now_s
+        start_s = max(now_s, self._next_start_s) if now_s < self._link_full_until_s else now_s
         self._next_start_s = start_s + self.horizon_s / 2 * min(1, size_bytes / self.limit_bytes)
         return start_s
 
     def note_stored(self, upload: Transfer, now_s: float) -> None:
-        """Follows a finished upload.
+        """Updates the latency and `limit_bytes` after a successful upload.
 
-        Only a late one can lower the limit, because a small load says nothing about the store.
+        Only a late upload can lower the limit, because a small load says nothing about the store.
         """
-        self._taken_s.append(taken_s := now_s - upload.started_s)
+        self._durations_s.append(taken_s := now_s - upload.started_s)
         if upload.is_small:
             self._latencies_s.append(taken_s)
             self.small_stored_s = now_s
@@ -94,7 +102,7 @@ class StorePace:
         is_late = False
         if not (upload.is_small or upload.is_overtaken):
             is_late = taken_s > SLOW_S + 2 * max(self._latencies_s)
-            self._full_until_s = now_s + horizon_s if taken_s > horizon_s / 2 else -inf
+            self._link_full_until_s = now_s + horizon_s if taken_s > horizon_s / 2 else -inf
         self.limit_bytes = max(self._finished_bytes(now_s), 0 if is_late else self.limit_bytes)
 
     def note_waiting(self, upload: Transfer, now_s: float) -> None:
@@ -103,6 +111,7 @@ class StorePace:
             self.limit_bytes = min(self.limit_bytes, self._finished_bytes(now_s))
 
     def _finished_bytes(self, now_s: float) -> int:
+        """Returns the bytes stored within the last horizon, but at least `_MIN_LIMIT_BYTES`."""
         oldest_s = now_s - self.horizon_s
         while self._recent and self._recent[0][0] < oldest_s:
             self._recent_bytes -= self._recent.popleft()[1]

@@ -7,7 +7,7 @@ _MAX_SKIPPED: Final = 10
 
 
 class Sweeps:
-    """Skips runs of a loop that wakes every second: the more partitions, the more runs."""
+    """Makes a loop that wakes every second skip runs: the more partitions, the more runs it skips."""
 
     __slots__ = ("_skipped",)
 
@@ -15,7 +15,7 @@ class Sweeps:
         self._skipped = 0
 
     def is_due(self, partitions: int) -> bool:
-        """Whether this run should check them."""
+        """Returns whether this run of the loop should check its `partitions` partitions."""
         is_due = self._skipped >= min(partitions // _PARTITIONS_PER_RUN, _MAX_SKIPPED)
         self._skipped = 0 if is_due else self._skipped + 1
         return is_due

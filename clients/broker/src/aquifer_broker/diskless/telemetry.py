@@ -50,11 +50,15 @@ def produce_span(request: trace.Span) -> trace.Span:
 def put_span(
     file: WalFileId, size_bytes: int, requests: Iterable[trace.Span]
 ) -> Iterator[trace.Span]:
-    """The span of an upload. The requests' spans get the file's name, and a link if they are in other traces."""
+    """Opens the span of a WAL file's upload, as a child of the first sampled request in the file.
+
+    Every sampled request's span gets the file's name. All but the first also get a link to the
+    upload's span.
+    """
     sampled, name = _sampled(requests), str(file)
     attributes: dict[str, str | int] = {semconv.WAL_FILE.key: name, semconv.BYTES.key: size_bytes}
     with _shared_span(semconv.DISKLESS_PUT_SPAN, sampled, attributes) as span:
-        # A request that timed out has ended.
+        # The span of a request that timed out has ended, and takes no more attributes.
         for request in filter(lambda span: span.is_recording(), sampled):
             request.set_attribute(semconv.WAL_FILE.key, name)
             if request is not sampled[0]:
@@ -83,7 +87,7 @@ class ReadCause(NamedTuple):
 
 @contextmanager
 def read_span(file: WalFileId, size_bytes: int, cause: ReadCause | None) -> Iterator[None]:
-    """The span of a download from a WAL file. Without a cause, it is ahead of its readers."""
+    """Opens the span of a download from a WAL file. `cause` is None for a prefetch."""
     with TRACER.start_as_current_span(semconv.DISKLESS_READ_SPAN.name) as span:
         if span.is_recording():
             span.set_attributes({semconv.WAL_FILE.key: str(file), semconv.BYTES.key: size_bytes})
@@ -100,7 +104,11 @@ def _sampled(spans: Iterable[trace.Span]) -> list[trace.Span]:
 def _shared_span(
     declared: semconv.Span, causes: list[trace.Span], attributes: Mapping[str, str | int]
 ) -> AbstractContextManager[trace.Span]:
-    """Work for several traces belongs to the first and is linked to the others. Without any, it is routine."""
+    """Opens a span for work that serves the spans in `causes`, which may be in several traces.
+
+    The new span is a child of the first cause and is linked to the others. Without causes, it is
+    marked as routine work.
+    """
     parent, *others = causes or [trace.INVALID_SPAN]
     span = TRACER.start_span(
         declared.name,

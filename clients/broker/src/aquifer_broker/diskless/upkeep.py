@@ -1,4 +1,9 @@
-"""Periodic work on diskless segments: rolls by age, and frees the memory of those that are not needed."""
+"""Periodically rolls diskless segments by age, and frees the memory of unneeded ones.
+
+A rolled segment is *released* once its records are tiered or deleted. It is *obsolete* once, in
+addition, no commit of its batches can be sent again. A log that has only obsolete segments *rests*:
+runs skip it until it changes or is revisited.
+"""
 
 import asyncio
 from typing import Final
@@ -29,7 +34,7 @@ class SegmentUpkeep:
     """Maintains the diskless segments of all logs of a broker.
 
     Attributes:
-        logs: The owner adds and removes the hosted partitions.
+        logs: The hosted partitions, which the creator of this object adds and removes.
     """
 
     def __init__(
@@ -43,33 +48,42 @@ class SegmentUpkeep:
         self._runs = 0
 
     async def run(self) -> int:
-        """Maintains the logs that need it, and returns the oldest WAL epoch that any log refers to."""
+        """Trims the logs that are not resting, and rolls the segments that the budget chooses.
+
+        Returns the oldest WAL epoch that any log refers to, including the resting logs.
+        """
         self.logs.revisit()
         self._runs += 1
         oldest_epoch, rolled_batches = self.logs.resting_epoch, self.logs.resting_batches
         active: list[OpenSegment] = []
-        for number, partition in enumerate(self.logs.changing(), 1):
-            if not number % _LOGS_PER_TURN:
+        for index, partition in enumerate(self.logs.changing(), 1):
+            if not index % _LOGS_PER_TURN:
                 await asyncio.sleep(0)
             if not (log := partition.log).is_online:
                 continue
-            # A log that is being written comes here in every run.
-            is_open = any(
+            # A log that is being written is visited in every run, so it applies retention only in
+            # one run of `_RUNS_PER_RETENTION`. Adding the log's index staggers those runs.
+            has_active_segment = any(
                 one.base_offset == log.active_base_offset for one in log.diskless.segments
             )
-            applies_retention = not (is_open and (number + self._runs) % _RUNS_PER_RETENTION)
-            kept = await self._trim(
+            applies_retention = not (
+                has_active_segment and (index + self._runs) % _RUNS_PER_RETENTION
+            )
+            kept_batches = await self._trim(
                 log, _MAX_ROLLED_BATCHES - rolled_batches, applies_retention=applies_retention
             )
-            own_epoch, is_settled = LONG_MAX, True
+            log_oldest_epoch, may_rest = LONG_MAX, True
             for segment in log.diskless.segments:
-                own_epoch = min(own_epoch, segment.oldest_epoch)
+                log_oldest_epoch = min(log_oldest_epoch, segment.oldest_epoch)
                 if segment.base_offset == log.active_base_offset:
                     active.append(OpenSegment(log, segment, partition.is_assigned_leader))
-                is_settled = is_settled and _is_obsolete(log, segment)
-            if is_settled:
-                self.logs.rest(partition, own_epoch, kept)
-            oldest_epoch, rolled_batches = min(oldest_epoch, own_epoch), rolled_batches + kept
+                may_rest = may_rest and _is_obsolete(log, segment)
+            if may_rest:
+                self.logs.rest(partition, log_oldest_epoch, kept_batches)
+            oldest_epoch, rolled_batches = (
+                min(oldest_epoch, log_oldest_epoch),
+                rolled_batches + kept_batches,
+            )
         for log, segment, _ in self._budget.choose(active):
             if log.is_online and log.active_base_offset == segment.base_offset:
                 try:
@@ -80,15 +94,20 @@ class SegmentUpkeep:
         return oldest_epoch
 
     async def _trim(self, log: Log, max_batches: int, *, applies_retention: bool) -> int:
-        """Drops released segments unless their records are cached. Returns how many rolled batches stay in memory."""
+        """Drops a log's obsolete segments, and returns how many rolled batches stay in memory.
+
+        An obsolete segment of an uncompacted log stays while its records are cached, subject to
+        local retention if `applies_retention` is set. `max_batches` is the budget for rolled
+        batches.
+        """
         if not (segments := log.diskless.segments):
             return 0
         log.diskless.raise_floor(self._view.wal_floor)
         obsolete = [segment for segment in segments if _is_obsolete(log, segment)]
-        uncached = [one for one in obsolete if log.config.compact or not self._is_cached(one)]
-        for segment in uncached:
+        to_drop = [one for one in obsolete if log.config.compact or not self._is_cached(one)]
+        for segment in to_drop:
             log.serve_remotely_below(segment.end_offset)
-        if uncached or (obsolete and applies_retention):
+        if to_drop or (obsolete and applies_retention):
             try:
                 await log.apply_local_retention()
             except AquiferError as error:

@@ -1,8 +1,14 @@
 """Finds producers that wait for responses before they can send more, and are falling behind.
 
-A producer has a window: a limited number of requests in flight. The protocol tells neither its size
-nor the producer's backlog, so both are inferred from the requests of a connection. A wrong guess changes
-only when a WAL file is uploaded, or when the producer sends its records to that file.
+A producer has a *window*: a limited number of requests in flight. It is *stalled* while its window
+is full, and has a *backlog* if it then holds records that it cannot send. The protocol tells
+neither the window's size nor the backlog, so both are inferred from the requests of a connection. A
+wrong guess changes only when a WAL file is uploaded, or when the producer sends its records to that
+file.
+
+WAL files are normally uploaded once per interval. A producer that is behind gets *early uploads*,
+up to a *cap* of uploads a second. A *paced* producer is asked to pause until the open file is about
+to close. A request is *fresh* if it has a record that was created just before it was sent.
 """
 
 import asyncio
@@ -93,9 +99,12 @@ class ProducerBehind:
 
 
 class _Sent(NamedTuple):
-    """A request without a response. It is fresh if a batch has not waited long and ends with a new record.
+    """A summary of a request that has no response yet.
 
-    It is full if it may have left records behind, and overdue if a large batch is far from recent.
+    Attributes:
+        is_fresh: One of its batches has not waited long and ends with a new record.
+        is_full: It is large enough to have left records behind.
+        is_overdue: One of its large batches has a timestamp that is far from the present.
     """
 
     arrived_s: float
@@ -111,7 +120,10 @@ class _Backlog:
     that waits for each write.
 
     Attributes:
-        held_s: Their wait for the upload limit.
+        since_s: When the run began.
+        counted_s: The time up to which the run is counted in the metric.
+        seen_s: When the run was last confirmed.
+        held_s: The total time for which the cap on uploads has delayed the run's files.
         has_higher_cap: It has been given `DisklessSettings.higher_cap_per_s`.
     """
 
@@ -130,12 +142,15 @@ class _Window:
     """The requests in flight on one connection. Times are the event loop's.
 
     Attributes:
-        size: The requests in flight with which it last stalled; 0 if it has had more since.
-        has_true_times: A fresh batch and another have had timestamps close to each other, so those
-            are times of sending.
+        size: The window's inferred size: the requests in flight when the producer last stalled. It
+            is 0 while unknown, as after more requests than that were in flight.
+        has_true_times: The producer's timestamps are known to be times of sending, because a fresh
+            batch and another had timestamps close to each other.
         refuted_s: When an early upload last disproved a backlog that was inferred from request
             sizes.
-        resumes_s: When it may send again after a stall; -inf once it has.
+        resumes_s: When the producer may send again after a stall; -inf once it has sent.
+        backlog: The current run of full windows that left records behind.
+        waiting: The current run in which the client waits for each write.
     """
 
     def __init__(self, client_id: str) -> None:
@@ -150,76 +165,92 @@ class _Window:
         self.turns = Turns()
         self.rotation = Rotation()
         self.pacing = ProducerPacing()
-        self._arrived_s = self._released_s = -inf
-        self._max_in_flight = self._lockstep_requests = self._lockstep_size = 0
-        self._lagging: TopicIdPartition | None = None
+        self._arrived_s = self._room_since_s = -inf
+        self._in_flight_at_arrival = self._lockstep_requests = self._lockstep_size = 0
+        self._lagging_partition: TopicIdPartition | None = None
         self._lagging_s = -inf
         self._ended_full = False
         self._fresh_at_ms: int | None = None
 
     @property
     def is_stalled(self) -> bool:
-        """Whether records wait for a response. With a window of one, it may have nothing to send before it has that."""
+        """Whether the window is full, so that records wait for a response.
+
+        A window of one does not count, since its producer may have nothing to send before the
+        response.
+        """
         return len(self.in_flight) == self.size > 1
 
     def add(self, batches: Batches, now_s: float, now_ms: int, interval_s: float) -> None:
+        """Adds a request that has just arrived, and updates the inferred `size` of the window.
+
+        The *silence* is the time from the previous request to the first response after it, and the
+        *gap* is the time from that response to this request.
+        """
         self.resumes_s = -inf
         fresh_s = max(interval_s, _MIN_FRESH_S)
         sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
         self.pacing.note_request(now_s, interval_s, is_full=sent.is_full)
         self.rotation.note_request([partition for partition, _ in batches], now_s)
         # A stall is a long silence that ends as soon as a response is sent.
-        silence_s, gap_s = self._released_s - self._arrived_s, now_s - self._released_s
+        silence_s, gap_s = self._room_since_s - self._arrived_s, now_s - self._room_since_s
         if silence_s >= interval_s / 2 and gap_s < fresh_s / 2:
-            self.size = self._max_in_flight
-        # No silence is long while files close early for others. A window still shows: it is equally
-        # full each time, and a request follows a response at once.
+            self.size = self._in_flight_at_arrival
+        # While files close early for other producers, no silence is long. The window then shows as
+        # lockstep: equally many requests are in flight each time, and one follows a response at once.
         if silence_s >= 0:
             is_in_lockstep = gap_s < _LOCKSTEP_GAP_SHARE * silence_s
-            is_in_lockstep &= self._max_in_flight == self._lockstep_size
+            is_in_lockstep &= self._in_flight_at_arrival == self._lockstep_size
             self._lockstep_requests = self._lockstep_requests + 1 if is_in_lockstep else 0
-            self._lockstep_size = self._max_in_flight
+            self._lockstep_size = self._in_flight_at_arrival
         if self._lockstep_requests >= _LOCKSTEP_REQUESTS and not self.size:
             self.size = self._lockstep_size
         self.in_flight.append(sent)
         self.in_flight_bytes += sent.size_bytes
-        self._arrived_s, self._max_in_flight = now_s, len(self.in_flight)
+        self._arrived_s, self._in_flight_at_arrival = now_s, len(self.in_flight)
         if len(self.in_flight) > self.size:
             self.size = 0
         if len(self.in_flight) > self._lockstep_size:
             self._lockstep_requests = 0
 
     def remove(self, now_s: float) -> None:
-        if len(self.in_flight) == self._max_in_flight:
-            self._released_s = now_s
+        """Removes the oldest request in flight, whose response is being sent."""
+        if len(self.in_flight) == self._in_flight_at_arrival:
+            self._room_since_s = now_s
         self.responded_s = now_s
         self.in_flight_bytes -= self.in_flight.popleft().size_bytes
         if not self.in_flight:
             self.turns.answered_s = now_s
 
     def leaves_records_behind(self, now_s: float) -> bool:
-        """Whether the producer seems to have more records than its window, which has just become full, could take."""
+        """Returns whether the producer seems to have more records than its full window could take.
+
+        Call it once each time the window becomes full. If a request in flight is fresh, the
+        producer is behind only if one of its partitions lagged recently. Otherwise the sizes of the
+        requests decide.
+        """
         if any(request.is_fresh for request in self.in_flight):
             self._ended_full = False
-            return self._lagging is not None and now_s - self._lagging_s < _EVIDENCE_S
+            return self._lagging_partition is not None and now_s - self._lagging_s < _EVIDENCE_S
         if not self.has_true_times and self.size == 1 and self.in_flight_bytes < _LARGE_BATCH_BYTES:
             return False
         # Old timestamps may be event times or a wrong clock, so sizes decide. A producer that has sent
         # everything ends with a small request. Sizes vary, so that has to happen twice in a row.
         mean_bytes = self.in_flight_bytes / len(self.in_flight)
-        ended_full = self._ended_full
+        previous_ended_full = self._ended_full
         last_bytes = self.in_flight[-1].size_bytes
         if self.in_flight[0].arrived_s < self.pacing.ends_s:
             # The request that ends a pause is large, wherever it is in the window.
             last_bytes = min(request.size_bytes for request in self.in_flight)
         self._ended_full = last_bytes >= _FULL_SHARE * mean_bytes
-        return self._ended_full or ended_full
+        return self._ended_full or previous_ended_full
 
     def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
-        """Summarizes a request.
+        """Returns the summary of a request, and updates `has_true_times` and the lagging partition.
 
-        It also notes a partition that lags while others do not, until a batch of it is recent
-        again.
+        A timestamp is recent if it is within `fresh_ms` of the present. A partition *lags* if it
+        has a large batch that is over twice that old. It is remembered until it sends a batch that
+        is not both large and old.
         """
         total_bytes, lagging = 0, None
         is_fresh = has_large = is_overdue = False
@@ -240,10 +271,10 @@ class _Window:
                 is_fresh = now_ms - header[Field.BASE_TIMESTAMP] < _LONG_WAIT_MS
                 self.has_true_times |= self._fresh_at_ms not in (None, max_ms)
                 self._fresh_at_ms = max_ms
-            if self._lagging is not None and partition == self._lagging:
-                self._lagging = None
+            if self._lagging_partition is not None and partition == self._lagging_partition:
+                self._lagging_partition = None
         if lagging is not None:
-            self._lagging, self._lagging_s = lagging, now_s
+            self._lagging_partition, self._lagging_s = lagging, now_s
         is_full = has_large or total_bytes >= _FULL_REQUEST_BYTES
         return _Sent(now_s, total_bytes, is_fresh, is_full, is_overdue)
 
@@ -258,7 +289,7 @@ class ProducerWindows:
         self._writers = writers
         self._clock = clock
         self._now_s = asyncio.get_running_loop().time
-        self._chance = random.Random(0)
+        self._random = random.Random(0)
         self._windows: dict[Client, _Window] = {}
         self._behind: TTLCache[_ProducerKey, ProducerBehind] = TTLCache(
             CLIENTS_BEHIND.most, _REPORT_FOR_S, self._now_s
@@ -267,7 +298,7 @@ class ProducerWindows:
             CLIENTS_BEHIND.most, _REPORT_LOST_TRANSACTION_FOR_S, self._now_s
         )
         for writer in writers:
-            writer.is_expected = partial(self._is_expected, writer)
+            writer.is_expected = partial(self._holds_records_back, writer)
 
     def reconfigure(self, settings: DisklessSettings) -> None:
         """Applies the limits on uploads, here and in the writers."""
@@ -276,10 +307,15 @@ class ProducerWindows:
             writer.policy.interval_s = settings.interval_s
 
     def sent(self, client: Client, client_id: str | None, batches: Batches) -> bool:
-        """Notes a request whose response is deferred, once its diskless `batches`, if any, are with the writers.
+        """Notes a Produce request, and asks for an early upload if its producer needs one.
+
+        Call it for a request whose response is deferred, after its diskless `batches`, if any, were
+        given to the writers. Early uploads serve a producer with a backlog, one that waits for each
+        write, and one whose many partitions take turns in its window.
 
         Returns:
-            Whether `responded` must follow. Connections without diskless batches are not followed.
+            Whether the caller must call `responded` for this request. Connections that have sent no
+                diskless batches are not tracked.
         """
         if (window := self._windows.get(client)) is None:
             if not batches:
@@ -291,7 +327,7 @@ class ProducerWindows:
         window.add(batches, now_s, self._clock.now_ms(), interval_s)
         is_full = len(window.in_flight) == window.size
         if is_full:
-            self._judge(window, batches, now_s)
+            self._update_backlog(window, batches, now_s)
         if (backlog := window.backlog) is not None and now_s - backlog.seen_s < _FLUSH_EARLY_FOR_S:
             backlog.requests += 1
             cap_per_s = self._choose_cap_per_s(window, backlog)
@@ -306,12 +342,12 @@ class ProducerWindows:
             self._serve_waiting(client, window, now_s)
         else:
             window.waiting = None
-        if is_full and self._is_pressing(window, now_s):
+        if is_full and self._refilled_promptly(window, now_s):
             self._serve_rotation(client, window)
         return True
 
     def responded(self, client: Client) -> int:
-        """Notes the response to the oldest request of `sent`.
+        """Notes the response to the client's oldest request that was passed to `sent`.
 
         Returns the milliseconds for which the producer should pause.
         """
@@ -330,7 +366,8 @@ class ProducerWindows:
     def transaction_failed(self, client: Client) -> None:
         """Notes that a request was refused because its transaction has ended.
 
-        A producer that was behind with a window of one stays reported.
+        If the producer was behind with a window of one request, `behind` reports it for an hour, or
+        until it connects again.
         """
         if (window := self._windows.get(client)) is None:
             return
@@ -347,8 +384,10 @@ class ProducerWindows:
                 del self._windows[client]
 
     def behind(self) -> list[ProducerBehind]:
-        """The producers that had been behind for 2 s at some time in the last 10 s, or have lost a
-        transaction to that in the last hour.
+        """Returns the producers to report as behind.
+
+        These had been behind for 2 s at some time in the last 10 s, or lost a transaction while
+        they were behind in the last hour.
         """
         self.check()
         found = dict(self._lost_transactions.items())
@@ -356,9 +395,12 @@ class ProducerWindows:
             found.setdefault(key, producer)
         return list(found.values())[: CLIENTS_BEHIND.most]
 
-    def _is_expected(self, writer: WalWriter, client: Client, closed_s: float) -> bool:
-        """Whether a paced producer holds records back, because it is paused or waits for the file
-        that closed at that time.
+    def _holds_records_back(self, writer: WalWriter, client: Client, closed_s: float) -> bool:
+        """Returns whether `writer` can expect more records soon from a paced producer.
+
+        That is so if the producer is in a pause or has just ended one. It is also so if the
+        producer is stalled on the file that closed at `closed_s`, and uploads are fast enough for
+        its response to come in time.
         """
         window, interval_s = self._windows.get(client), self._settings.interval_s
         if window is None or window.backlog is not None or client.gone:
@@ -366,14 +408,15 @@ class ProducerWindows:
         if not (client.may_pause and self._settings.paces_producers):
             return False
         if window.is_stalled:
-            is_near = writer.policy.round_trip_s < _AWAITED_ROUND_TRIP_INTERVALS * interval_s
-            return is_near and window.in_flight[0].arrived_s <= closed_s
+            is_store_fast = writer.policy.round_trip_s < _AWAITED_ROUND_TRIP_INTERVALS * interval_s
+            return is_store_fast and window.in_flight[0].arrived_s <= closed_s
         return self._now_s() < window.resumes_s + interval_s / 2
 
     def _is_waiting(self, window: _Window, batches: Batches, now_s: float) -> bool:
-        """Notes a request before it is added, and returns whether the client waits for each write.
+        """Notes a request in the window's turns, and returns whether the client waits for each write.
 
-        That matters only if a turn is long.
+        Call it before `window.add`. If both the upload interval and the writers' round trips are
+        under `_LONG_TURN_S`, waiting costs little, so it notes nothing and returns False.
         """
         interval_s = self._settings.interval_s
         turn_s = max(interval_s, *(writer.policy.round_trip_s for writer in self._writers))
@@ -387,35 +430,43 @@ class ProducerWindows:
             long_s=max(interval_s / 2, _LONG_TURN_S),
         )
 
-    def _is_pressing(self, window: _Window, now_s: float) -> bool:
+    def _refilled_promptly(self, window: _Window, now_s: float) -> bool:
         """Whether a window that has just become full did so soon after it had room."""
         free_s = max(window.responded_s, window.pacing.ends_s)
         return now_s - free_s < max(self._settings.interval_s, _MIN_FRESH_S) / 2
 
     def _serve_rotation(self, client: Client, window: _Window) -> None:
-        """Asks for an early upload of a full window, if the usual rate gives its producer's
-        partitions too few turns.
+        """Asks for an early upload for a producer that sends one partition in each request.
+
+        Its partitions take turns in its full window. The upload is requested only if the usual rate
+        of uploads gives them too few turns.
         """
         settings, needed_per_s = self._settings, window.rotation.uploads_per_s(window.size)
         if needed_per_s * settings.interval_s > 1:
-            # librdkafka skips partitions while it waits. At an even pace, it can skip the same ones in every round.
+            # The rate varies at random, because librdkafka skips partitions while it waits. At an
+            # even pace, it can skip the same ones in every round.
             cap_per_s = min(
-                needed_per_s / self._chance.uniform(0.4, 1.6), settings.higher_cap_per_s
+                needed_per_s / self._random.uniform(0.4, 1.6), settings.higher_cap_per_s
             )
             for writer in self._writers:
                 writer.flush_early(client, window.in_flight[-1].arrived_s, cap_per_s)
 
-    def _judge(self, window: _Window, batches: Batches, now_s: float) -> None:
-        """Starts, continues or ends the backlog of a window that has just become full."""
+    def _update_backlog(self, window: _Window, batches: Batches, now_s: float) -> None:
+        """Starts, continues or ends the backlog of a window that has just become full.
+
+        There is a backlog if the window refilled promptly, no backlog was disproved recently, the
+        window holds less than a WAL file, and it seems to leave records behind.
+        """
         backlog = window.backlog
-        is_pressing = self._is_pressing(window, now_s)
+        seems_behind = self._refilled_promptly(window, now_s)
         if backlog is not None and not window.has_true_times:
-            # A steady load has equal requests too, but they shrink when responses come sooner.
-            is_pressing &= window.in_flight_bytes >= _FULL_SHARE * backlog.window_bytes
-            if not is_pressing and backlog.since_s == backlog.seen_s:
+            # Only sizes suggested this backlog. A steady load has equally large requests too, but
+            # they shrink when early uploads bring responses sooner.
+            seems_behind &= window.in_flight_bytes >= _FULL_SHARE * backlog.window_bytes
+            if not seems_behind and backlog.since_s == backlog.seen_s:
                 window.refuted_s = now_s
         if not (
-            is_pressing
+            seems_behind
             and now_s - window.refuted_s > _EVIDENCE_S
             # A wider window fills files by itself.
             and 0 < window.in_flight_bytes < self._settings.file_bytes
@@ -433,15 +484,22 @@ class ProducerWindows:
             backlog.client_setting = _helpful_setting(batches, size_bytes, self._clock.now_ms())
 
     def _serve_waiting(self, client: Client, window: _Window, now_s: float) -> None:
-        """Asks for an early upload once a client that waits for each write has sent its turn."""
-        if (run := window.waiting) is None or now_s - run.seen_s > _REPORT_AFTER_S:
-            run = window.waiting = _Backlog(since_s=now_s, counted_s=now_s)
-        run.seen_s = now_s
-        run.requests += 1
-        run.window_requests, run.window_bytes = len(window.in_flight), window.in_flight_bytes
+        """Serves a client that waits for each write: uploads early once it has sent all it will.
+
+        It also extends the record of the client's wait, from which reports are made, and suspends
+        the client's pacing.
+        """
+        if (waiting := window.waiting) is None or now_s - waiting.seen_s > _REPORT_AFTER_S:
+            waiting = window.waiting = _Backlog(since_s=now_s, counted_s=now_s)
+        waiting.seen_s = now_s
+        waiting.requests += 1
+        waiting.window_requests, waiting.window_bytes = (
+            len(window.in_flight),
+            window.in_flight_bytes,
+        )
         window.pacing.rest(now_s + _EVIDENCE_S)
         if window.turns.wants_upload(now_s, self._settings.interval_s):
-            run.held_s += max(
+            waiting.held_s += max(
                 writer.flush_early(client, now_s, self._settings.cap_per_s)
                 for writer in self._writers
             )
@@ -449,18 +507,19 @@ class ProducerWindows:
     def _choose_cap_per_s(self, window: _Window, backlog: _Backlog) -> float:
         """Returns the most uploads a second that the request which has just arrived may cause.
 
-        A producer with one request in flight needs an upload for each request, so it has a higher
-        cap. That applies only once the usual cap has failed to end its backlog, and while its
-        batches are both large and old. Many partitions that take turns have it too.
+        Two kinds of producer get the higher cap. One has a single request in flight, and so needs
+        an upload for each request; it qualifies once the usual cap has failed to end its backlog,
+        and while its batches are both large and old. The other sends one partition in each request,
+        and has so many partitions that it needs more than even the higher cap.
         """
         settings = self._settings
-        is_single = (
+        is_stuck_with_window_of_one = (
             window.size == 1
             and window.in_flight[-1].is_overdue
             and backlog.seen_s - backlog.since_s >= _HURRY_AFTER_S
         )
         if (
-            not is_single
+            not is_stuck_with_window_of_one
             and window.rotation.uploads_per_s(window.size) <= settings.higher_cap_per_s
         ):
             return settings.cap_per_s
@@ -476,46 +535,55 @@ class ProducerWindows:
         backlog: _Backlog,
         cap_per_s: float,
     ) -> float:
-        """Asks for an early upload once the open file has a whole window, which is cheapest. Returns the cap's delay.
+        """Asks `writer` for an early upload if its open file has enough of the client's requests.
 
-        If that does not end the backlog, a file gets half a window, so that one is uploaded while the other is
-        received or committed. The cap must allow both within a round trip, or they wait for each other.
+        At first a file must have a whole window, which needs the fewest uploads. If the backlog
+        lasts for `_SPLIT_AFTER_S`, half a window is enough, so that one half is uploaded while the
+        other is received or committed. The cap must then allow two uploads in a round trip, or the
+        halves wait for each other.
+
+        Returns the seconds by which the cap delays the upload.
         """
-        requests, in_flight = window.size, len(window.in_flight)
+        requests_per_file, in_flight = window.size, len(window.in_flight)
         if (
             backlog.seen_s - backlog.since_s >= _SPLIT_AFTER_S
             and writer.policy.round_trip_s * cap_per_s >= 2
         ):
             # Of an odd number, the smaller half is the one that fills the window.
-            requests = max(1, (requests + (in_flight < requests)) // 2)
-        if not (window.size and requests <= in_flight):
+            requests_per_file = max(1, (requests_per_file + (in_flight < requests_per_file)) // 2)
+        if not (window.size and requests_per_file <= in_flight):
             return 0.0
-        return writer.flush_early(client, window.in_flight[-requests].arrived_s, cap_per_s)
+        return writer.flush_early(client, window.in_flight[-requests_per_file].arrived_s, cap_per_s)
 
     def _report(self, client: Client, window: _Window, backlog: _Backlog) -> None:
+        """Records a producer as behind, and adds the time since the last report to the metric.
+
+        It does nothing if the backlog has lasted less than `_REPORT_AFTER_S`, or was not confirmed
+        since the last report.
+        """
         client_id, duration_s = window.client_id, backlog.seen_s - backlog.since_s
         if duration_s < _REPORT_AFTER_S or backlog.seen_s == backlog.counted_s:
             return
-        settings, is_limited = self._settings, backlog.held_s >= _LIMITED_SHARE * duration_s
+        settings, is_limited_by_cap = self._settings, backlog.held_s >= _LIMITED_SHARE * duration_s
         cap_per_s = settings.higher_cap_per_s if backlog.has_higher_cap else settings.cap_per_s
-        found = ProducerBehind(
+        producer = ProducerBehind(
             client_id=client_id,
             principal=client.principal or "",
             host=client.host,
             window_requests=backlog.window_requests,
             window_bytes=backlog.window_bytes,
             client_setting=backlog.client_setting,
-            broker_setting=settings.cap_key if is_limited else "",
+            broker_setting=settings.cap_key if is_limited_by_cap else "",
             puts_per_s=cap_per_s,
             requests_per_s=backlog.requests / duration_s,
             waits_for_each_write=backlog is window.waiting,
         )
-        self._behind[_key(client, client_id)] = found
+        self._behind[_key(client, client_id)] = producer
         telemetry.BEHIND_TIME.add(
             backlog.seen_s - backlog.counted_s,
             client_id,
-            found.client_setting or "none",
-            found.broker_setting or "none",
+            producer.client_setting or "none",
+            producer.broker_setting or "none",
         )
         backlog.counted_s = backlog.seen_s
 
@@ -525,7 +593,10 @@ def _key(client: Client, client_id: str) -> _ProducerKey:
 
 
 def _helpful_setting(batches: Batches, size_bytes: int, now_ms: int) -> str:
-    """The producer's setting that limits a request of a full window."""
+    """Returns the producer setting to raise so that its window holds more; empty if none helps.
+
+    `batches` and `size_bytes` describe the request that filled the window.
+    """
     if len(batches) > 1:
         return "max.request.size" if size_bytes >= _FULL_REQUEST_BYTES else "batch.size"
     ((_, header),) = batches
