@@ -86,14 +86,16 @@ async def segments(
         key: None if any(row[key] is None for row in rows) else sum(row[key] for row in rows)
         for key in _COUNTS
     }
-    others = totals["other_plugin_segments"]
-    is_certain = not totals["unchecked_segments"]
-    columns = [column for column in _TOPIC if column.key != "unchecked_segments" or not is_certain]
+    other_count = totals["other_plugin_segments"]
+    all_checked = not totals["unchecked_segments"]
+    columns = [column for column in _TOPIC if column.key != "unchecked_segments" or not all_checked]
     summary = (
         f"Aquifer has {counted(totals['aquifer_segments'], 'segment')},"
-        f" and other plugins have {'an unknown number' if others is None else as_count(others)}."
+        f" and other plugins have {'an unknown number' if other_count is None else as_count(other_count)}."
     )
-    body = stacked(table("Segments", columns, rows), summary, *([] if is_certain else [_UNCHECKED]))
+    body = stacked(
+        table("Segments", columns, rows), summary, *([] if all_checked else [_UNCHECKED])
+    )
     return with_notices(Report(document={**totals, "topics": rows}, body=body), notices)
 
 

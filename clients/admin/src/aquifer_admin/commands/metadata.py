@@ -239,6 +239,12 @@ async def confirm(
 
 
 def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
+    """Reports what a rebuild has restored, or would restore if it is not `applied`.
+
+    The tables show the segments of each partition, the journal of the coordinated partitions, any
+    problems, and the cluster's settings. Exits with 1 if anything was corrupt, refused, lost or
+    overwritten.
+    """
     holdings, planned, restore = outcome.plan.holdings, outcome.segments, outcome.restore
     refused, journal, findings = outcome.refused, outcome.journal, outcome.findings
     rows = [_partition_row(key, segments, restore) for key, segments in planned.items()]
@@ -246,7 +252,7 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     damage = [{"error": damage} for damage in journal.damage] if journal else []
     journaled = journal.partitions if journal else ()
-    logs = [
+    journal_rows = [
         asdict(partition)
         | {
             name: list(map(offsets_text, getattr(partition, name)))
@@ -261,8 +267,8 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         for segment in segments
         if segment.is_lacking or segment.stored.missing_keys or segment.action is Action.LATE
     ]
-    stale = [log for log in logs if log["stale_files"]]
-    overtaken = [log for log in logs if log["overtaken"]]
+    stale = [log for log in journal_rows if log["stale_files"]]
+    overtaken = [log for log in journal_rows if log["overtaken"]]
     failed = not outcome.is_complete
     cluster = None if restore is None else _cluster_row(restore)
     others = [
@@ -282,11 +288,15 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         "other_topics": others,
         "cluster": cluster,
         "journal": journal
-        and {"generation": journal.generation, "partitions": logs, "damage": journal.damage},
+        and {
+            "generation": journal.generation,
+            "partitions": journal_rows,
+            "damage": journal.damage,
+        },
         "findings": finding_documents(findings),
     }
     title = "Rebuilt segments" if applied else "Segments to rebuild; --apply writes them"
-    unless_empty = (
+    optional_tables = (
         ("Damage to the journal", _DAMAGE, damage, _DAMAGE_CAPTION),
         ("Stale batches left out", _STALE, stale, _STALE_CAPTION),
         ("Stale batches appended", _OVERTAKEN, overtaken, _OVERTAKEN_CAPTION),
@@ -297,8 +307,12 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
     )
     body = stacked(
         table(title, _PARTITION, rows, caption=holdings.damage),
-        *([table("Coordinated partitions", _JOURNAL, logs)] if journal else []),
-        *(table(name, shown, own, caption=text) for name, shown, own, text in unless_empty if own),
+        *([table("Coordinated partitions", _JOURNAL, journal_rows)] if journal else []),
+        *(
+            table(name, columns, table_rows, caption=text)
+            for name, columns, table_rows, text in optional_tables
+            if table_rows
+        ),
         *([details("Cluster", _CLUSTER, cluster)] if cluster else []),
         *finding_lines(findings),
         _next_step(restore, applied=applied),
@@ -307,6 +321,7 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
 
 
 def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
+    """Tells the operator what to do after a rebuild. `restore` is None if it has only segments."""
     if restore is None:
         return (
             "Segments only. Topics are restored when no broker is running and neither --topic nor "
@@ -321,7 +336,7 @@ def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
         )
     services = "managers, the coordinators" if restore.options.restores_journal else "managers"
     brokers = "all of these brokers" if restore.result.brokers else "the brokers"
-    trash = (
+    trash_hint = (
         " A topic that was restored from the trash after the manifest is there again; repeat "
         "`aquifer trash restore TOPIC`."
     )
@@ -330,7 +345,7 @@ def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
         "any later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs "
         "and SCRAM users are suspended until `aquifer access confirm --apply`; the bucket has no "
         "SCRAM users, so create any missing ones "
-        f"again.{trash if restore.result.trashed_topics else ''}"
+        f"again.{trash_hint if restore.result.trashed_topics else ''}"
     )
 
 
@@ -351,6 +366,7 @@ def _cluster_row(restore: ClusterRestore) -> Document:
 
 
 def _unused_row(key: PartitionKey, segment: PlannedSegment) -> Document:
+    """Returns the row of a stored segment that the rebuild cannot use, with the cause."""
     missing = list(segment.stored.missing_keys)
     topic, _, partition = key
     return {
@@ -371,6 +387,10 @@ def _unused_row(key: PartitionKey, segment: PlannedSegment) -> Document:
 def _partition_row(
     key: PartitionKey, segments: Sequence[PlannedSegment], restore: ClusterRestore | None
 ) -> Document:
+    """Summarizes a partition's stored segments: their offsets, their count by action, and gaps.
+
+    `past_retention` is None if no topics are restored.
+    """
     topic, topic_id, partition = key
     counts = Counter(str(segment.action) for segment in segments)
     return {

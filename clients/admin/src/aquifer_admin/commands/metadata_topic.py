@@ -1,4 +1,8 @@
-"""`aquifer metadata import` and `export`: between a metadata topic and PostgreSQL."""
+"""`aquifer metadata import` and `export`: move segment metadata between a topic and PostgreSQL.
+
+The topic is Kafka's `__remote_log_metadata`. An import writes to PostgreSQL, and an export to the
+topic. For a cluster of broker nodes, either also switches the whole cluster over.
+"""
 
 import re
 from collections import Counter
@@ -143,12 +147,19 @@ async def export_topic(
 def _export_report(
     rows: list[Document], unsafe: Sequence[tuple[str, str]], notes: list[str], *, written: bool
 ) -> Report:
+    """Reports an export for Apache Kafka. Exits with 1 if it was `written` and a topic is unsafe.
+
+    `unsafe` has the topics that could lose records after a switch to Kafka's metadata manager, each
+    with the reason.
+    """
     report = _report("export", rows, written=written, refused={})
-    found = [{"topic": topic, "error": text} for topic, text in sorted(unsafe)]
-    warning = [table("Do not switch to Kafka's manager yet", _UNSAFE, found)] if found else []
-    failed = written and bool(found)
+    unsafe_rows = [{"topic": topic, "error": text} for topic, text in sorted(unsafe)]
+    warning = (
+        [table("Do not switch to Kafka's manager yet", _UNSAFE, unsafe_rows)] if unsafe_rows else []
+    )
+    failed = written and bool(unsafe_rows)
     return Report(
-        document={**report.document, "ok": not failed, "unsafe": found, "notes": notes},
+        document={**report.document, "ok": not failed, "unsafe": unsafe_rows, "notes": notes},
         body=stacked(report.body, *warning, *notes),
         exit_code=int(failed),
     )
@@ -157,6 +168,7 @@ def _export_report(
 def _topic(
     session: Session, bootstrap: str | None, file: Path | None, properties: Sequence[str] | None
 ) -> MetadataTopic:
+    """Returns a client of the metadata topic, configured from the command's connection options."""
     settings = ClientSettings.read(bootstrap and _with_ports(bootstrap), file, properties)
     if not settings.bootstrap:
         raise UsageError("give --bootstrap-server, or bootstrap.servers in --command-config")
@@ -166,7 +178,10 @@ def _topic(
 
 
 def _with_ports(bootstrap: str) -> str:
-    """Adds Kafka's default port, because these commands also take librdkafka's list, in which it is optional."""
+    """Adds Kafka's default port to each host in a list that lacks a port.
+
+    These commands also accept librdkafka's form of the list, in which the port is optional.
+    """
     hosts = bootstrap.replace(",", " ").split()
     return ",".join(host if re.search(r":\d+$", host) else f"{host}:9092" for host in hosts)
 
@@ -174,7 +189,11 @@ def _with_ports(bootstrap: str) -> str:
 async def _node_cluster(
     metadata: Metadata, kafka: MetadataTopic, topic: str | None, settings: Mapping[str, object]
 ) -> ClusterMove | None:
-    """Prepares the move of the broker nodes; None if the brokers are not this metadata service's broker nodes."""
+    """Returns the object that moves the segment metadata of a cluster of broker nodes.
+
+    Returns None if the brokers that `kafka` connects to are not this metadata service's broker
+    nodes. `settings` are those of the metadata topic.
+    """
     if not (addresses := await apache_kafka.broker_node_addresses(metadata, kafka)):
         return None
     if topic is not None:
@@ -187,6 +206,10 @@ async def _node_cluster(
 
 
 def _move_report(verb: str, counts: Mapping[TopicIdPartition, int], *, written: bool) -> Report:
+    """Reports a move of broker nodes, with the setting to change next.
+
+    `verb` is `import` or `export`, and `counts` has the number of segments in each partition.
+    """
     rows = [
         _row(PartitionKey(tip.topic, str(tip.topic_id), tip.partition), ())
         | {str(Action.ADD): count}
@@ -201,6 +224,10 @@ def _move_report(verb: str, counts: Mapping[TopicIdPartition, int], *, written: 
 def _report(
     verb: str, rows: list[Document], *, written: bool, refused: Mapping[str, str]
 ) -> Report:
+    """Reports an `import` or `export` (the `verb`), with one row for each partition.
+
+    `refused` has the reasons for refused segments by their id; with any, the exit code is 1.
+    """
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     document: Document = {
         "ok": not refusals,

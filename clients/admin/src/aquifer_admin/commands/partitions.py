@@ -110,7 +110,7 @@ async def list_partitions(
     try:
         clusters = await read_clusters(session, topic or None)
     except AquiferError as error:
-        # The managers answer during an outage of the metadata service.
+        # The managers can list their partitions even while the metadata service is down.
         with suppress(AquiferError):
             return _listing([_row(state) for state in await read_partitions(session, topic or "")])
         raise error from None
@@ -130,8 +130,10 @@ def _listing(rows: list[Document]) -> Report:
 
 
 def _row(partition: ManagedPartition, kafka_cluster_id: str | None = None) -> Document:
+    """Returns a partition's row, with None in each field that Apache Kafka has not reported."""
     row = documents.partition_state(partition.state, partition.manager)
-    if not partition.manager:  # Kafka does not report these.
+    is_apache_kafka = not partition.manager
+    if is_apache_kafka:
         for task in row["tasks"]:
             task.update(running=None, next_run_in_ms=None, runs=None)
     return row | documents.kafka_fields(kafka_cluster_id) | dict.fromkeys(partition.unknown)

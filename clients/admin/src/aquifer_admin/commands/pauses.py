@@ -87,6 +87,7 @@ async def list_pauses(session: Session) -> Report:
 
 
 def _report(topic: str, partition: int | None, switched: Switched) -> Report:
+    """Reports a pause or resumption: the partitions' states, and the managers that were not reached."""
     rows = [
         {
             "topic": partition.name[0],
@@ -96,7 +97,7 @@ def _report(topic: str, partition: int | None, switched: Switched) -> Report:
         }
         for partition in switched.partitions
     ]
-    untold = [
+    unreached = [
         {"manager": address, "error_reason": error.reason.value, "error": error.message}
         for address, error in switched.unreached
     ]
@@ -106,13 +107,13 @@ def _report(topic: str, partition: int | None, switched: Switched) -> Report:
         "paused": switched.paused,
         "durable": switched.durable,
         "partitions": rows,
-        "untold": untold,
+        "untold": unreached,
     }
     parts = [table("Tasks", _SWITCHED, rows)]
     if switched.paused and not switched.durable:
         parts.append(_IN_MEMORY)
-    if untold:
-        parts.append(table("Not notified", _UNTOLD, untold))
+    if unreached:
+        parts.append(table("Not notified", _UNTOLD, unreached))
     return Report(document=document, body=stacked(*parts), exit_code=int(not switched.is_done))
 
 

@@ -54,7 +54,10 @@ class _Input:
     size_bytes: int | None
 
     async def read(self, meanwhile: Callable[[], None]) -> bytes:
-        """The next bytes, as soon as there are any; none at the end."""
+        """Returns the next bytes as soon as there are any, or no bytes at the end of the input.
+
+        While it waits, it calls `meanwhile` periodically, which may raise to end the wait.
+        """
         reading = asyncio.create_task(in_thread(os.read, self.descriptor, _CHUNK_BYTES))
         try:
             while not reading.done():
@@ -107,7 +110,7 @@ async def produce(
     A file is checked first, so a bad line produces nothing.
     """
     kafka_options.at_most_one({"--key": key, "--key-separator": key_separator})
-    layout = LineFormat(
+    line_format = LineFormat(
         encoding=_encoding(encoding),
         key=None if key is None else key.encode(),
         key_separator=kafka_options.separator_bytes(key_separator),
@@ -118,6 +121,7 @@ async def produce(
     with await _open(file) as stream:
         source = _input("standard input" if file == "-" else file, stream.fileno())
         async with connect(session, settings) as cluster:
+            # This raises if the topic or the partition does not exist.
             (await cluster.topic(topic)).partitions(None if partition is None else [partition])
             configs = await cluster.topic_configs(topic, "max.message.bytes", "cleanup.policy")
         if "compact" in configs.get("cleanup.policy", "") and (key, key_separator) == (None, None):
@@ -132,12 +136,16 @@ async def produce(
             partition=partition,
             headers=headers,
         )
-        skipped = await _accounted(source, layout, sender)
+        skipped = await _produce_with_summary(source, line_format, sender)
     return _report(topic, sender, skipped)
 
 
-async def _accounted(source: _Input, layout: LineFormat, sender: Sender) -> int:
-    """Produces the input; a failure or an interrupt says what is stored."""
+async def _produce_with_summary(source: _Input, layout: LineFormat, sender: Sender) -> int:
+    """Produces the input, and returns the number of empty lines that were skipped.
+
+    After a failure or an interrupt, the message says which records are stored. An interrupt drops
+    the queued records, and waits a second for those in flight.
+    """
     try:
         try:
             return await _produce(source, layout, sender)
@@ -157,26 +165,30 @@ async def _accounted(source: _Input, layout: LineFormat, sender: Sender) -> int:
 
 
 async def _produce(source: _Input, layout: LineFormat, sender: Sender) -> int:
-    """Returns the number of skipped lines."""
-    is_typed = os.isatty(source.descriptor)
-    if is_typed:
+    """Sends each line of `source` as a record, and returns the number of empty lines skipped.
+
+    A regular file is read twice. The first pass only parses it, so that nothing is sent if a line
+    is bad.
+    """
+    is_terminal = os.isatty(source.descriptor)
+    if is_terminal:
         print("Type one record per line; Ctrl-D ends.", file=sys.stderr)
-    with progress_by_bytes() as progress, _naming(source.name):
-        if is_typed:
+    with progress_by_bytes() as progress, _input_errors(source.name):
+        if is_terminal:
             progress.stop()
-        for is_check in (True, False) if source.size_bytes is not None else (False,):
+        for is_checking_pass in (True, False) if source.size_bytes is not None else (False,):
             bar = progress.add_task(
-                "checking" if is_check else "producing", total=source.size_bytes
+                "checking" if is_checking_pass else "producing", total=source.size_bytes
             )
             parser, read_bytes, data = LineParser(layout, sender.max_bytes), 0, None
             while data != b"":
                 data = await source.read(sender.check)
                 for line in parser.feed(data):
-                    if not is_check:
+                    if not is_checking_pass:
                         await sender.send(line)
                 read_bytes += len(data)
                 progress.update(bar, completed=read_bytes)
-            if is_check:
+            if is_checking_pass:
                 os.lseek(source.descriptor, -read_bytes, os.SEEK_CUR)
                 progress.remove_task(bar)
         await sender.drain()
@@ -185,8 +197,8 @@ async def _produce(source: _Input, layout: LineFormat, sender: Sender) -> int:
 
 
 @contextmanager
-def _naming(name: str) -> Iterator[None]:
-    """Reports unreadable input and bad lines under the input's name."""
+def _input_errors(name: str) -> Iterator[None]:
+    """Turns a read error or a bad line into an `InvalidRequestError` that names the input."""
     try:
         yield
     except OSError as error:
@@ -198,7 +210,7 @@ def _naming(name: str) -> Iterator[None]:
 async def _open(file: str) -> io.FileIO:
     if file == "-" and sys.stdin is None:
         raise InvalidRequestError("standard input is closed; name a file")
-    with _naming(file):
+    with _input_errors(file):
         # Opening a named pipe waits for its writer.
         return await in_thread(io.FileIO, 0 if file == "-" else file, closefd=file != "-")
 
@@ -210,11 +222,13 @@ def _input(name: str, descriptor: int) -> _Input:
 
 
 def _encoding(name: str | None) -> str:
+    """Returns the canonical name for the value of `--encoding`; `RAW` keeps the bytes unchanged."""
     if name is None:
         return UTF_8
     if name.lower() in (RAW, "binary"):
         return RAW
     try:
+        # Unlike `codecs.lookup`, this also refuses codecs that are not for text, such as `hex`.
         "text".encode(name)
     except LookupError, ValueError:
         raise typer.BadParameter(

@@ -1,4 +1,8 @@
-"""`aquifer quotas`: list, create and delete client quotas."""
+"""`aquifer quotas`: list, create and delete client quotas.
+
+A quota applies to an *entity*: a user, a client id or an IP address, or a combination. It maps each
+of those types to a name, or to None for the type's default.
+"""
 
 import ipaddress
 import math
@@ -104,7 +108,9 @@ async def create(
     dry_run: DryRunOption = False,
 ) -> Report:
     """Set or change quotas of one entity. Its other quotas stay."""
-    entity = _given(_entity((user, default_user), (client_id, default_client_id), (ip, default_ip)))
+    entity = _require_entity(
+        _entity((user, default_user), (client_id, default_client_id), (ip, default_ip))
+    )
     _check_effective(entity)
     values = dict(map(_assignment, quotas))
     if len(values) < len(quotas):
@@ -113,8 +119,8 @@ async def create(
         before = [quota for quota in await read_quotas(cluster) if quota.entity == entity]
         await alter_quotas(cluster, entity, values, dry_run=dry_run)
     previous = {row["key"]: row["value"] for row in _rows(before)}
-    made = _rows(Quota(entity=entity, key=key, value=values[key]) for key in sorted(values))
-    rows = [row | {"previous_value": previous.get(row["key"])} for row in made]
+    new_rows = _rows(Quota(entity=entity, key=key, value=values[key]) for key in sorted(values))
+    rows = [row | {"previous_value": previous.get(row["key"])} for row in new_rows]
     return change_report("created", "quota", (*_COLUMNS, _PREVIOUS), rows, dry_run=dry_run)
 
 
@@ -136,33 +142,43 @@ async def delete(
     yes: YesOption = False,
 ) -> Report:
     """Delete quotas of exactly one entity: --user alone leaves those for the user with a client id."""
-    entity = _given(_entity((user, default_user), (client_id, default_client_id), (ip, default_ip)))
-    wanted = set(map(_key, keys or ()))
+    entity = _require_entity(
+        _entity((user, default_user), (client_id, default_client_id), (ip, default_ip))
+    )
+    wanted_keys = set(map(_key, keys or ()))
     async with connect(session, admin_settings(session)) as cluster:
-        own = [quota for quota in await read_quotas(cluster) if quota.entity == entity]
-        found = [quota for quota in own if not wanted or quota.key in wanted]
-        if (missing := wanted.difference(quota.key for quota in found)) or not found:
+        entity_quotas = [quota for quota in await read_quotas(cluster) if quota.entity == entity]
+        to_delete = [
+            quota for quota in entity_quotas if not wanted_keys or quota.key in wanted_keys
+        ]
+        if (missing := wanted_keys.difference(quota.key for quota in to_delete)) or not to_delete:
             raise InvalidRequestError(
                 f"{shortened(_entity_text(entity))} has no {min(missing, default='quota')}, so nothing"
                 " was deleted; see `aquifer quotas list`"
             )
-        removals = dict.fromkeys(quota.key for quota in found)
+        removals = dict.fromkeys(quota.key for quota in to_delete)
         work = partial(alter_quotas, cluster, entity, removals, dry_run=False)
-        return await delete_shown(work, "quota", _COLUMNS, _rows(found), dry_run=dry_run, yes=yes)
+        return await delete_shown(
+            work, "quota", _COLUMNS, _rows(to_delete), dry_run=dry_run, yes=yes
+        )
 
 
 def _entity(*parts: tuple[Sequence[str] | None, bool]) -> Entity:
-    """Builds an entity from the names and the default flag of the user, the client id and the address."""
+    """Builds an entity from the options for the user, the client id and the address, in that order.
+
+    Each of `parts` has the values of an option such as `--user`, and its `--default-user` flag.
+    """
     entity = {}
     for kind, (names, default) in zip(("user", "client-id", "ip"), parts, strict=True):
         if names and (names[1:] or not names[0]):
             raise UsageError(f"give one --{kind}, which must not be empty")
-        if at_most_one({f"--{kind}": names or None, f"--default-{kind}": default}):
+        given_options = at_most_one({f"--{kind}": names or None, f"--default-{kind}": default})
+        if given_options:
             entity[kind] = names[0] if names else None
     return entity
 
 
-def _given(entity: Entity) -> Entity:
+def _require_entity(entity: Entity) -> Entity:
     if not entity:
         raise UsageError("give --user, --client-id or --ip, or one of their --default-* forms")
     return entity
@@ -189,12 +205,16 @@ def _key(text: str) -> str:
 
 
 def _assignment(text: str) -> tuple[str, float]:
-    name, _, written = text.partition("=")
+    """Parses `KEY=VALUE` into a quota's key and a positive number. A byte rate may have a unit."""
+    name, _, value_text = text.partition("=")
     key, value = _key(name), 0.0
-    if "=" in written:
+    if "=" in value_text:
         raise UsageError("separate quotas with spaces")
+    # A value that is no number stays 0, and is refused below.
     with suppress(ValueError):
-        value = bytes_per_second(written) if key in QUOTA_TYPES and written else float(written)
+        value = (
+            bytes_per_second(value_text) if key in QUOTA_TYPES and value_text else float(value_text)
+        )
     if not 0 < value < math.inf:
         raise UsageError(f"write {key}=VALUE, with a number above 0")
     return key, float(value)

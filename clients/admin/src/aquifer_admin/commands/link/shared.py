@@ -87,7 +87,7 @@ def omissions(link: LinkStatus) -> list[str]:
 
 
 def words(values: Sequence[str]) -> list[str]:
-    """The words of an option that may be repeated, and whose values are lists."""
+    """Splits the values of a repeatable option into words, at commas and white space."""
     return ",".join(values).replace(",", " ").split()
 
 
