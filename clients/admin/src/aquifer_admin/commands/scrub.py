@@ -104,8 +104,9 @@ async def scrub(
         heal=heal, accept_loss=accept_loss, shallow=shallow, timeout_s=run_timeout
     )
     if accept_loss and is_interactive() and not yes:
-        looking = replace(options, heal=False, accept_loss=False)
-        found = await scrub_topic(session, topic, partition, topic_id, looking)
+        # A first, read-only scrub counts the records that the operator is asked to give up.
+        read_only_options = replace(options, heal=False, accept_loss=False)
+        found = await scrub_topic(session, topic, partition, topic_id, read_only_options)
         if records := found.unhealable_records:
             confirm_loss(
                 f"This deletes what is left of damaged segments of {topic} with {counted(records, 'record')}.",
@@ -118,6 +119,11 @@ async def scrub(
 def _report(
     topic: str, partition: int | None, topic_id: str | None, found: Scrubbed, *, heal: bool
 ) -> Report:
+    """Reports a scrub's findings in segments, WAL files and the journal's mirror, with a remedy.
+
+    Exits with 1 if problems remain. `topic`, `partition` and `topic_id` are the command's
+    arguments, which the remedy repeats.
+    """
     rows = [
         {"partition": number, **documents.task_action(action)} for number, action in found.findings
     ]
@@ -146,7 +152,9 @@ def _report(
         "accepted_gaps": gaps,
         "remedy": remedy,
     }
-    body = table(f"Findings in {topic}", _FINDING, rows, caption=_left(found.truncated))
+    body = table(
+        f"Findings in {topic}", _FINDING, rows, caption=_truncation_caption(found.truncated)
+    )
     if found.wal is not None:
         wal = [
             asdict(damaged.damage)
@@ -173,7 +181,7 @@ def _report(
     return with_notices(report, found.notices)
 
 
-def _left(partitions: Sequence[int]) -> str | None:
+def _truncation_caption(partitions: Sequence[int]) -> str | None:
     """Returns advice for the partitions whose findings were truncated."""
     if not partitions:
         return None

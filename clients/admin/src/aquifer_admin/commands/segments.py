@@ -131,7 +131,7 @@ async def describe(
     manifest = await find_manifest(session, metadata)
     row = _row(metadata, sources)
     stored = None if manifest is None else documents.stored_segment(manifest)
-    missing = stored is None and metadata.state == FINISHED
+    lacks_manifest = stored is None and metadata.state == FINISHED
     body = stacked(
         details("Segment", _DESCRIBED, row),
         table("Stored", _STORED, []) if stored is None else details("Stored", _STORED, stored),
@@ -139,9 +139,9 @@ async def describe(
     report = with_notices(
         Report(document={"segment": row, "stored": stored}, body=body), sources.notices
     )
-    if missing and await is_of_another_plugin(session, metadata):
+    if lacks_manifest and await is_of_another_plugin(session, metadata):
         return with_notices(report, ["Another storage plugin wrote this segment."])
-    return replace(report, exit_code=int(missing))
+    return replace(report, exit_code=int(lacks_manifest))
 
 
 @command(app, "history", asks_kafka=True)
@@ -158,7 +158,10 @@ async def history(
     """Show every state change of a segment, even a deleted one."""
     if topic is not None and topic_id is None:
         sources = await find_sources(session, topic, partition)
-        if all(str(where.topic_id) in sources.unknown for where in sources.partitions):
+        is_metadata_elsewhere = all(
+            str(where.topic_id) in sources.unknown for where in sources.partitions
+        )
+        if is_metadata_elsewhere:
             sources.require_history()
     where, events = await find_history(session, segment_id, topic, partition, topic_id)
     rows = [documents.segment_event(event) for event in events]
@@ -189,14 +192,14 @@ async def verify(
     if segment_ids and topic_id is not None:
         raise typer.BadParameter("give segment ids or --topic-id, not both")
     if segment_ids:
-        chosen, sources = await find_segments(session, segment_ids, topic, partition)
+        segments, sources = await find_segments(session, segment_ids, topic, partition)
     else:
         sources = await find_sources(session, str(topic), partition, topic_id)
-        chosen = await sources.finished(session)
+        segments = await sources.finished(session)
     with progress_by_bytes() as bars:
         bar = bars.add_task("verifying", total=None)
         outcomes = await verify_segments(
-            session, chosen, lambda done, total: bars.update(bar, completed=done, total=total)
+            session, segments, lambda done, total: bars.update(bar, completed=done, total=total)
         )
     return with_notices(verified_report(outcomes), sources.notices)
 
@@ -224,9 +227,9 @@ async def warm(
     ] = None,
 ) -> Report:
     """Preload segments into the storage service's caches, as space allows."""
-    chosen, _ = await find_segments(session, segment_ids, topic, partition)
+    segments, _ = await find_segments(session, segment_ids, topic, partition)
     with stages(progress_by_bytes()) as progress:
-        outcomes = await warm_segments(session, chosen, start_position, end_position, progress)
+        outcomes = await warm_segments(session, segments, start_position, end_position, progress)
     return warmed_report(outcomes)
 
 

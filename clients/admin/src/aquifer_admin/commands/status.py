@@ -1,4 +1,8 @@
-"""`aquifer status`: the verdict and the findings, and then the state of processes and partitions."""
+"""`aquifer status`: the verdict and the findings, and then the state of processes and partitions.
+
+A `Replica` here is one process of a service, not a partition's replica. The *roster* is the list of
+those processes, from their reports to the metadata service.
+"""
 
 from collections.abc import Iterator
 from dataclasses import asdict
@@ -130,10 +134,12 @@ app = typer.Typer()
 async def status(session: Session) -> Report:
     """Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error."""
     health = await read_health(session)
-    texts = [finding for finding in health.findings if finding.code not in _IN_OTHER_FIELDS]
+    listed_findings = [
+        finding for finding in health.findings if finding.code not in _IN_OTHER_FIELDS
+    ]
     down = dict.fromkeys(finding.subject for finding in health.findings if finding.code in _DOWN)
-    # Programs also find there the services that an outage keeps from serving.
-    cut_off = [
+    # The JSON field `down` also has the services that another's outage keeps from serving.
+    blocked_by_outage = [
         f"{row.role} at {row.address}"
         for row in health.services
         if row.outage and not row.is_serving
@@ -145,9 +151,9 @@ async def status(session: Session) -> Report:
     ]
     document: Document = {
         "ok": not any(finding.is_error for finding in health.findings),
-        "down": [*down, *cut_off],
-        "errors": [finding.text for finding in texts if finding.is_error],
-        "warnings": [finding.text for finding in texts if not finding.is_error],
+        "down": [*down, *blocked_by_outage],
+        "errors": [finding.text for finding in listed_findings if finding.is_error],
+        "warnings": [finding.text for finding in listed_findings if not finding.is_error],
         "findings": finding_documents(health.findings),
         "audit": {"partitions": health.audit.partitions, "age_ms": health.audit.age_ms},
         "services": [_service_document(row, health.roster) for row in health.services],
@@ -168,8 +174,10 @@ async def status(session: Session) -> Report:
         "read_replica": health.read_replica and _read_replica_document(health.read_replica),
         "trash": health.trash and asdict(health.trash),
     }
-    failing = f"Down: {', '.join(document['down'])}." if document["down"] else "There are errors."
-    verdict = "Everything is up." if document["ok"] else failing
+    failure_verdict = (
+        f"Down: {', '.join(document['down'])}." if document["down"] else "There are errors."
+    )
+    verdict = "Everything is up." if document["ok"] else failure_verdict
     notices = filter(None, [*health.notices, health.trash.notice if health.trash else None])
     level = [f"The cluster level is {health.roster.level.text}."] if health.roster.level else []
     durability = [health.durability.text] if health.durability and health.has_nodes else []
@@ -198,6 +206,7 @@ def _read_replica_document(replica: ReadReplicaState) -> Document:
 
 
 def _read_replica_tables(replica: ReadReplicaState) -> Iterator[RenderableType]:
+    """Yields a table of how far a read replica's topics are behind its source, and a summary."""
     lags = [*replica.topics[:_MAX_ROWS], *filter(None, [replica.total])]
     rows = [asdict(lag) | {"topic": lag.topic or "(all)"} for lag in lags]
     yield table("Behind the source", _REPLICA_LAG, rows)
@@ -213,6 +222,7 @@ def _replica_document(replica: Replica) -> Document:
 
 
 def _service_document(service: ServiceState, roster: Roster) -> Document:
+    """Returns a service's JSON entry. Only a storage service that has answered has capabilities."""
     row: Document = {
         "service": service.role,
         "address": service.address,
@@ -240,11 +250,13 @@ def _service_document(service: ServiceState, roster: Roster) -> Document:
 
 
 def _tables(health: Health, document: Document) -> Iterator[RenderableType]:
+    """Yields the tables that apply to this cluster, mostly from the rows in the JSON `document`."""
     yield table("Services", _SERVICE, document["services"])
     if others := health.roster.others:
         yield table(
             "Replicas known from their reports", _REPORTED, list(map(_replica_document, others))
         )
+    # An empty table of broker nodes is shown only if there is no Apache Kafka cluster either.
     if health.brokers or (health.brokers is not None and not document["kafka_clusters"]):
         yield table("Brokers", _BROKER, document["brokers"])
     for cluster in document["kafka_clusters"]:

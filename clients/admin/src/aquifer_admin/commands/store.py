@@ -1,4 +1,8 @@
-"""`aquifer store`: object store compatibility checks."""
+"""`aquifer store`: check the object store's compatibility, adopt or share it, or waive a safeguard.
+
+To *adopt* a store is to record it as the one that the metadata describes. Storage services on any
+other store then stop copying and deleting.
+"""
 
 from typing import Annotated
 
@@ -64,6 +68,7 @@ async def adopt(
 
 
 def _adopted(adoption: Adoption) -> str:
+    """Describes an adoption: the storage services that it stops, and how to undo it."""
     sentences = [f"Adopted {adoption.location}."]
     if not adoption.served:
         sentences.append(
@@ -75,7 +80,7 @@ def _adopted(adoption: Adoption) -> str:
         if location != adoption.location
     ]
     if (previous := adoption.previous_location) and previous != adoption.location:
-        # By then no running service may have the previous store.
+        # Undoing needs --force, because by then perhaps no running service has the previous store.
         sentences.append(
             f"To undo this, run `aquifer store adopt {shell_arguments(previous, options='--force')}`."
         )

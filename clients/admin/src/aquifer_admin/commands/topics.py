@@ -1,4 +1,9 @@
-"""`aquifer topics`: list, describe, create, alter and delete topics."""
+"""`aquifer topics`: list, describe, create, alter and delete topics.
+
+A *view* gives the same access to the broker nodes' cluster and to an Apache Kafka cluster. Its
+`kafka_cluster_id` is None for the broker nodes, and empty for segments that no cluster has claimed.
+*Extents* are the measured sizes of topics.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -112,26 +117,29 @@ async def list_topics(
 ) -> Report:
     """List all topics."""
     clusters = await read_clusters(session, logs=False)
-    # Beside broker nodes, segments without an owner may be their own rebuilt ones.
+    # If there are broker nodes, unclaimed segments may be theirs, from a rebuild, so those are
+    # not listed as topics of Apache Kafka.
     has_nodes = has_broker_nodes(clusters.nodes.snapshot)
     views = (view for view in clusters.views if view.kafka_cluster_id != "" or not has_nodes)
-    found = [(topic, view) for view in views for topic in view.snapshot.topics]
-    found.sort(key=lambda pair: pair[0].name)
-    rows = [_row(topic, view) for topic, view in found]
-    shown = [*_TOPIC, *_used((_LINK, _CLUSTER), rows)]
+    topics_with_views = [(topic, view) for view in views for topic in view.snapshot.topics]
+    topics_with_views.sort(key=lambda pair: pair[0].name)
+    rows = [_row(topic, view) for topic, view in topics_with_views]
+    columns = [*_TOPIC, *_columns_in_use((_LINK, _CLUSTER), rows)]
     notices: Sequence[str] = clusters.notices
     if sizes:
         extents = await _read_sizes(session, clusters, None)
         by_id = {topic.topic_id: topic for topic in extents.topics}
-        for (topic, _), row in zip(found, rows, strict=True):
+        for (topic, _), row in zip(topics_with_views, rows, strict=True):
             if measured := by_id.get(row["topic_id"]):
                 row.update(_topic_sizes(topic, measured))
-        # The id makes way, so that a row stays on one line.
-        shown = [column for column in shown if column.key != "topic_id"]
-        shown += _used(_SIZES, rows)
+        # The size columns replace the topic id, so that a row stays on one line.
+        columns = [column for column in columns if column.key != "topic_id"]
+        columns += _columns_in_use(_SIZES, rows)
         notices = extents.notices
-    blank = dict.fromkeys(column.key for column in shown)
-    body = table("Topics", shown, [blank | row for row in rows], caption=" ".join(notices) or None)
+    blank = dict.fromkeys(column.key for column in columns)
+    body = table(
+        "Topics", columns, [blank | row for row in rows], caption=" ".join(notices) or None
+    )
     return Report(document={"topics": rows} | _notices(notices), body=body)
 
 
@@ -142,27 +150,31 @@ async def describe(
     """Show a topic's settings, leaders, remote data and records in WAL files."""
     found, view, clusters = await find_view(session, topic, topic_id)
     row, extents = _row(found, view), await _read_sizes(session, clusters, topic)
-    measured = next((own for own in extents.topics if own.topic_id == row["topic_id"]), None)
+    measured = next(
+        (candidate for candidate in extents.topics if candidate.topic_id == row["topic_id"]), None
+    )
     if measured is None:
         raise RemoteResourceNotFoundError(
             f"topic {topic!r} has only unfinished segments; see `aquifer segments list {shell_arguments(topic)}`",
             reason=ErrorReason.TOPIC_NOT_FOUND,
         )
     row |= _topic_sizes(found, measured)
-    columns = _used((*_TOPIC, _LINK, _CLUSTER, *_SIZES, _CONFIGS), [row])
+    columns = _columns_in_use((*_TOPIC, _LINK, _CLUSTER, *_SIZES, _CONFIGS), [row])
     if view.kafka_cluster_id is None and (implied := implied_of(found.configs)):
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
-    sizes = _used(_SIZES, [row])
-    unknown = {} if view.knows_settings(found) else {"isr": None}
+    size_columns = _columns_in_use(_SIZES, [row])
+    unknown_fields = {} if view.knows_settings(found) else {"isr": None}
     partitions = [
-        documents.topic_partition(partition) | _partition_sizes(part, sizes) | unknown
-        for partition, part in zip(found.partitions, measured.partitions, strict=True)
+        documents.topic_partition(partition)
+        | _partition_sizes(partition_extents, size_columns)
+        | unknown_fields
+        for partition, partition_extents in zip(found.partitions, measured.partitions, strict=True)
     ]
     caption = " ".join(extents.notices) or None
     body = stacked(
         details("Topic", columns, row),
-        table("Partitions", (*_PARTITION, *sizes), partitions, caption=caption),
+        table("Partitions", (*_PARTITION, *size_columns), partitions, caption=caption),
     )
     document = {"topic": {**row, "partitions": partitions}} | _notices(extents.notices)
     linked = link_of(found.configs)
@@ -249,15 +261,18 @@ async def create(
         replication_factor=replication_factor,
         configs=configs,
     )
-    made = await create_topic(session, new, topic_id, validate_only=validate_only, kind=kind)
-    has_returned = topic_id is not None and not validate_only and not made.result.reason
-    state = await session.metadata.describe_recovery() if has_returned else None
-    report = _outcomes("Would be created" if validate_only else "Created", [made.result])
-    report = with_notices(report, [*made.notices, *await _trash_notices(session, made.result)])
-    if state is None or report.exit_code:
+    creation = await create_topic(session, new, topic_id, validate_only=validate_only, kind=kind)
+    was_restored = topic_id is not None and not validate_only and not creation.result.reason
+    recovery_state = await session.metadata.describe_recovery() if was_restored else None
+    report = _outcomes("Would be created" if validate_only else "Created", [creation.result])
+    report = with_notices(
+        report, [*creation.notices, *await _trash_notices(session, creation.result)]
+    )
+    if recovery_state is None or report.exit_code:
         return report
-    # The topic exists now. Only a loss fails the command, not a broker or a manager that has yet to start.
-    return with_audit(report, await audit_returned_topic(session, topic, state))
+    # The restored topic exists, so the audit fails the command only for lost records, not for a
+    # broker or a manager that has yet to start.
+    return with_audit(report, await audit_returned_topic(session, topic, recovery_state))
 
 
 @command(app, "delete", kafka_tool="kafka-topics.sh")
@@ -274,7 +289,7 @@ async def delete(
             f"Delete {', '.join(topics)} with all remote data?", sentences(texts) if texts else None
         )
     results = await delete_topics(session.metadata, topics, topic_id)
-    return _outcomes("Deleted", [await _with_hint(session, result) for result in results])
+    return _outcomes("Deleted", [await _with_trash_hint(session, result) for result in results])
 
 
 @command(app, "restore", hidden=True)
@@ -287,8 +302,8 @@ async def restore(
     )
 
 
-async def _with_hint(session: Session, result: TopicResult) -> TopicResult:
-    """Says of a missing topic that it is in the trash."""
+async def _with_trash_hint(session: Session, result: TopicResult) -> TopicResult:
+    """Returns `result`, with a message about the trash if the topic was not found but is there."""
     if result.reason is ErrorReason.TOPIC_NOT_FOUND:
         with suppress(AquiferError):
             return replace(result, message=await hint_for(session, result.name) or result.message)
@@ -296,7 +311,11 @@ async def _with_hint(session: Session, result: TopicResult) -> TopicResult:
 
 
 async def _trash_notices(session: Session, created: TopicResult) -> list[str]:
-    """Says how a restored topic's expiration is resumed, or that a new topic is in the way of a deleted one."""
+    """Returns a notice about the trash for a topic that was just created, if one applies.
+
+    For a restored topic, it says how to resume expiration. For a new topic, it says that the trash
+    has an earlier topic of the same name.
+    """
     if created.topic is None or created.reason:
         return []
     if is_expiration_paused(created.topic):
@@ -359,9 +378,11 @@ async def alter(
     names = list(dict.fromkeys(topics))
     if topic_id is not None and len(names) > 1:
         raise typer.BadParameter("--topic-id names one topic; give only that one")
-    asks = bool(changes) and not yes
-    losses = {name: await change_text(session, name, changes) for name in names if asks}
-    confirm_loss(" ".join(filter(None, losses.values())) or None, yes=validate_only)
+    checks_for_loss = bool(changes) and not yes
+    loss_warnings = {
+        name: await change_text(session, name, changes) for name in names if checks_for_loss
+    }
+    confirm_loss(" ".join(filter(None, loss_warnings.values())) or None, yes=validate_only)
 
     async def alter_one(name: str) -> Report:
         done = await alter_topic(
@@ -372,15 +393,15 @@ async def alter(
             partitions=partitions,
             validate_only=validate_only,
         )
-        return _alteration(name, done, losses.get(name), validate_only=validate_only)
+        return _alteration(name, done, loss_warnings.get(name), validate_only=validate_only)
 
     if len(topics) == 1:
         return await alter_one(names[0])
-    return _of_several(*await in_turn(names, alter_one))
+    return _joined_report(*await in_turn(names, alter_one))
 
 
-def _of_several(reports: Sequence[Report], failed: Sequence[tuple[str, AquiferError]]) -> Report:
-    """Joins the reports of single topics. A topic that was refused does not hold up the others."""
+def _joined_report(reports: Sequence[Report], failed: Sequence[tuple[str, AquiferError]]) -> Report:
+    """Joins the reports of several topics, and the errors of the topics that were refused."""
     errors = [error for report in reports for error in report.errors]
     errors += (f"{name}: {error.message}" for name, error in failed)
     return Report(
@@ -394,12 +415,21 @@ def _of_several(reports: Sequence[Report], failed: Sequence[tuple[str, AquiferEr
     )
 
 
-def _alteration(topic: str, done: Alteration, loss: str | None, *, validate_only: bool) -> Report:
+def _alteration(
+    topic: str, alteration: Alteration, loss: str | None, *, validate_only: bool
+) -> Report:
+    """Reports one topic's added partitions, its changed settings, or both.
+
+    `loss` warns of records that the change deletes. It is shown only with `validate_only`, because
+    otherwise the operator has already seen it.
+    """
     title = "Would be extended" if validate_only else "Extended"
-    parts = [] if done.extended is None else [_outcomes(title, [done.extended])]
-    if done.configs is not None:
-        notices = [*done.notices, *([loss] if loss and validate_only else ())]
-        parts.append(with_notices(_settings(topic, done.configs, done.omitted_configs), notices))
+    parts = [] if alteration.extended is None else [_outcomes(title, [alteration.extended])]
+    if alteration.configs is not None:
+        notices = [*alteration.notices, *([loss] if loss and validate_only else ())]
+        parts.append(
+            with_notices(_settings(topic, alteration.configs, alteration.omitted_configs), notices)
+        )
     return replace(
         parts[0],
         document=parts[-1].document | parts[0].document,
@@ -416,7 +446,7 @@ def _settings(topic: str, configs: Mapping[str, str], omitted: int) -> Report:
     return Report(document=row, body=details("Settings", columns, row))
 
 
-def _used(columns: Sequence[Column], rows: Sequence[Document]) -> list[Column]:
+def _columns_in_use(columns: Sequence[Column], rows: Sequence[Document]) -> list[Column]:
     return [column for column in columns if any(column.key in row for row in rows)]
 
 
@@ -427,16 +457,20 @@ def _row(topic: TopicInfo, view: ClusterView) -> Document:
     return row
 
 
-def _shape(result: TopicResult) -> Document:
+def _layout_fields(result: TopicResult) -> Document:
     known = documents.topic(result.topic) if result.topic else {}
     keys = (*(column.key for column in _SHAPE), "tiered", "diskless_mode")
     return {key: known[key] for key in keys if key in known}
 
 
 def _outcomes(title: str, results: Iterable[TopicResult]) -> Report:
-    rows = [documents.topic_outcome(result) | _shape(result) for result in results]
-    done = [row for row in rows if not row["error_reason"]]
-    columns = [*_OUTCOME, *(column for column in _SHAPE if all(column.key in row for row in done))]
+    """Reports topics that were created, extended or deleted: a table of successes, and the errors."""
+    rows = [documents.topic_outcome(result) | _layout_fields(result) for result in results]
+    succeeded = [row for row in rows if not row["error_reason"]]
+    columns = [
+        *_OUTCOME,
+        *(column for column in _SHAPE if all(column.key in row for row in succeeded)),
+    ]
     errors = [
         f"{row['topic']}: {row['error']} ({row['error_reason']})"
         for row in rows
@@ -444,14 +478,18 @@ def _outcomes(title: str, results: Iterable[TopicResult]) -> Report:
     ]
     return Report(
         document={"topics": rows},
-        body=table(title, columns, done) if done else stacked(),
+        body=table(title, columns, succeeded) if succeeded else stacked(),
         exit_code=int(bool(errors)),
         errors=errors,
     )
 
 
 async def _read_sizes(session: Session, clusters: Clusters, name: str | None) -> Extents:
-    """Asks the brokers only about diskless topics, because an operator's machine may be unable to reach them."""
+    """Measures the topics called `name`, or all topics.
+
+    The brokers are asked only if one of the topics is or was diskless, because an operator's
+    machine may be unable to reach them.
+    """
     chosen = (topic for topic in clusters.nodes.snapshot.topics if name in (None, topic.name))
     ask_brokers = any(may_have_placeholders(topic.configs) for topic in chosen)
     return await read_extents(session, name, clusters=clusters, ask_brokers=ask_brokers)

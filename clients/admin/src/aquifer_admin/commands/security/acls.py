@@ -153,7 +153,8 @@ async def create(
         stored = set(await read_acls(kafka))
         await check_supported(kafka, acls)
         if not dry_run:
-            # Also those that are listed: the broker's copy can be behind a deletion.
+            # ACLs that seem to exist are created too: the broker that listed them may not yet
+            # have seen their deletion.
             await create_acls(kafka, acls)
     new = acl_rows(acl for acl in acls if acl not in stored)
     existing = [acl for acl in acls if acl in stored]
@@ -203,31 +204,33 @@ async def delete(
     if every and not (principal or resources):
         raise UsageError("--all needs --principal or a resource")
     exact = replace(given, producer=producer, consumer=consumer, idempotent=idempotent)
-    named = set() if every else set(exact.exact())
+    named_acls = set() if every else set(exact.exact())
     async with connect(session, admin_settings(session)) as kafka:
         stored = await read_acls(kafka)
-        # Deleting a denial grants access, so that has to be asked for.
-        revoked = replace(given, permission=given.permission or Permission.ALLOW)
-        found = (
-            revoked.among(stored) if every else [acl for acl in stored if _respelled(acl) in named]
+        # Deleting a denial grants access, so `--all` deletes denials only with `--deny`.
+        to_revoke = replace(given, permission=given.permission or Permission.ALLOW)
+        to_delete = (
+            to_revoke.among(stored)
+            if every
+            else [acl for acl in stored if _with_java_host(acl) in named_acls]
         )
-        kept = sorted(set(given.among(stored)).difference(found)) if every else []
+        kept_denials = sorted(set(given.among(stored)).difference(to_delete)) if every else []
         async with absence_confirmed(kafka, dry_run=dry_run):
-            if kept and not found:
+            if kept_denials and not to_delete:
                 raise InvalidRequestError(
                     "only denials match, so nothing was deleted; add --deny to delete them"
                 )
-            if not found:
+            if not to_delete:
                 raise InvalidRequestError(
                     "no ACL matches, so nothing was deleted; compare the pattern, host and "
                     "permission with `aquifer acls list`"
                 )
-        work = partial(delete_acls, kafka, found)
+        work = partial(delete_acls, kafka, to_delete)
         report = await delete_shown(
-            work, "ACL", ACL_COLUMNS, acl_rows(found), dry_run=dry_run, yes=yes
+            work, "ACL", ACL_COLUMNS, acl_rows(to_delete), dry_run=dry_run, yes=yes
         )
-    missing = sorted(named.difference(map(_respelled, found)))
-    report = _with_others(report, "kept", "Denials that stay; --deny deletes them", kept)
+    missing = sorted(named_acls.difference(map(_with_java_host, to_delete)))
+    report = _with_others(report, "kept", "Denials that stay; --deny deletes them", kept_denials)
     return _with_others(report, "missing", "Not found", missing)
 
 
@@ -256,7 +259,8 @@ async def explain_operation(
         acls, authorizer = await read_acls(kafka), await read_authorizer(kafka)
     check_principal_type(question.principal, authorizer)
     if not settings.bootstrap:
-        # The metadata service has named these brokers. Only it knows of a suspension.
+        # Without --bootstrap, the brokers came from the metadata service, so they are broker
+        # nodes. Only that service knows whether a recovery has suspended the ACLs.
         authorizer = replace(authorizer, on_broker_nodes=True)
         with suppress(AquiferError):
             state = await session.metadata.describe_access_control()
@@ -267,6 +271,11 @@ async def explain_operation(
 def _question(
     principal: str, operation: str, resources: Sequence[selection.Resource], host: str | None
 ) -> Question:
+    """Builds the question for `aquifer acls explain` from its options.
+
+    Raises:
+        UsageError: there is not exactly one resource, or a value is invalid.
+    """
     if len(resources) != 1:
         raise UsageError("give one --topic, --group or --transactional-id, or --cluster")
     question = Question(
@@ -287,24 +296,30 @@ def _question(
     return question
 
 
-def _explanation_report(question: Question, found: Explanation) -> Report:
+def _explanation_report(question: Question, explanation: Explanation) -> Report:
+    """Shows the verdict on a question, its reason, and the ACLs that are involved."""
     kind, name = question.resource
     operation = selection.word(Operation, question.operation)
-    verdict = {True: "Allowed", False: "Denied", None: "Unknown"}[found.allowed]
+    verdict = {True: "Allowed", False: "Denied", None: "Unknown"}[explanation.allowed]
     resource = (
         "the cluster"
         if kind == ResourceType.CLUSTER
         else f"{selection.word(ResourceType, kind)} {name!r}"
     )
     origin = f" from {question.host}" if question.host else ""
-    ground = _GROUNDS[found.ground]
-    granted = {acl.operation for acl in found.deciding}
-    if granted and granted.isdisjoint((question.operation, Operation.ALL)):
-        ground += f" Allowing {selection.word(Operation, min(granted))} implies {operation}."
-    lists = {
-        "deciding": ("Decided by", found.deciding),
-        "overridden": ("Overridden", found.overridden),
-        "other_hosts": ("Only for other hosts; see --host", found.other_hosts),
+    ground = _GROUNDS[explanation.ground]
+    deciding_operations = {acl.operation for acl in explanation.deciding}
+    is_implied = deciding_operations and deciding_operations.isdisjoint(
+        (question.operation, Operation.ALL)
+    )
+    if is_implied:
+        ground += (
+            f" Allowing {selection.word(Operation, min(deciding_operations))} implies {operation}."
+        )
+    acl_tables = {
+        "deciding": ("Decided by", explanation.deciding),
+        "overridden": ("Overridden", explanation.overridden),
+        "other_hosts": ("Only for other hosts; see --host", explanation.other_hosts),
     }
     document: Document = {
         "principal": question.principal,
@@ -312,17 +327,21 @@ def _explanation_report(question: Question, found: Explanation) -> Report:
         "resource_type": selection.word(ResourceType, kind),
         "resource_name": name,
         "host": question.host,
-        "allowed": found.allowed,
-        "reason": found.ground.value,
-        **{key: acl_rows(acls) for key, (_, acls) in lists.items()},
-        "unknown": list(found.unknown),
+        "allowed": explanation.allowed,
+        "reason": explanation.ground.value,
+        **{key: acl_rows(acls) for key, (_, acls) in acl_tables.items()},
+        "unknown": list(explanation.unknown),
         "notices": [],
     }
     body = stacked(
         f"{verdict}: {operation} on {resource} for {question.principal}{origin}. {ground}",
-        *(table(title, ACL_COLUMNS, document[key]) for key, (title, acls) in lists.items() if acls),
+        *(
+            table(title, ACL_COLUMNS, document[key])
+            for key, (title, acls) in acl_tables.items()
+            if acls
+        ),
     )
-    return with_notices(Report(document=document, body=body), found.notices)
+    return with_notices(Report(document=document, body=body), explanation.notices)
 
 
 def _resources(
@@ -358,12 +377,12 @@ def _selection(
     )
 
 
-def _respelled(acl: Acl) -> Acl:
+def _with_java_host(acl: Acl) -> Acl:
     return acl._replace(host=selection.java_host(acl.host))
 
 
 def _with_others(report: Report, key: str, title: str, acls: Sequence[Acl]) -> Report:
-    """Adds the ACLs that were named and needed no change."""
+    """Adds a table, and the JSON field `key`, for selected ACLs that the command has not changed."""
     rows = acl_rows(acls)
     body = stacked(report.body, table(title, ACL_COLUMNS, rows)) if rows else report.body
     return Report(document=report.document | {key: rows}, body=body)

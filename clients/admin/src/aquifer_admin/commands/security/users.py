@@ -51,7 +51,8 @@ async def list_users(
 @command(app, "create", talks_kafka=True)
 async def create(
     session: Session,
-    # A list, because the parser would quote a password that follows the name.
+    # A list, because the parser's error for an extra argument would print it, and it may be a
+    # password.
     names: Annotated[list[str], typer.Argument(metavar="USER", help="The name, without User:.")],
     *,
     password_file: Annotated[
@@ -92,13 +93,21 @@ async def create(
         plan = users.plan_credentials(name, stored, mechanisms, iterations, replace=replace)
         if not dry_run:
             await users.set_password(cluster, plan, password or read_password(None))
-    own = {credential.mechanism for credential in stored if credential.user == name}
-    rows = [asdict(credential) | {"replaces": credential.mechanism in own} for credential in plan]
+    current_mechanisms = {credential.mechanism for credential in stored if credential.user == name}
+    rows = [
+        asdict(credential) | {"replaces": credential.mechanism in current_mechanisms}
+        for credential in plan
+    ]
     columns = (*_COLUMNS, Column(key="replaces", header="REPLACES"))
-    kept = sorted(own.difference(credential.mechanism for credential in plan))
+    unchanged_mechanisms = sorted(
+        current_mechanisms.difference(credential.mechanism for credential in plan)
+    )
     return with_notices(
         change_report("created", "credential", columns, rows, dry_run=dry_run),
-        [f"The user keeps its earlier password for {credential}." for credential in kept],
+        [
+            f"The user keeps its earlier password for {credential}."
+            for credential in unchanged_mechanisms
+        ],
     )
 
 
@@ -125,36 +134,46 @@ async def delete(
     async with connect(session, admin_settings(session)) as cluster:
         stored = await users.read_credentials(cluster)
         async with users.absence_confirmed(cluster, dry_run=dry_run):
-            found = users.select_credentials(stored, names, mechanisms)
-        staying = {credential.user for credential in set(stored).difference(found)}
-        owners = {True: set(names), None: set(names) - staying, False: set()}[deletes_acls]
-        grants = await read_grants(cluster, owners)
+            to_delete = users.select_credentials(stored, names, mechanisms)
+        users_with_credentials_left = {
+            credential.user for credential in set(stored).difference(to_delete)
+        }
+        # With neither flag (None), only the ACLs of users that lose their last credential matter.
+        users_to_check = {
+            True: set(names),
+            None: set(names) - users_with_credentials_left,
+            False: set(),
+        }[deletes_acls]
+        grants = await read_grants(cluster, users_to_check)
         if grants and not deletes_acls:
-            # Neither is a safe default: a certificate or a token may have the same name.
+            # Deleting the ACLs is no safe default either: a certificate or a token may have the
+            # same name.
             raise InvalidRequestError(
                 f"a later user with the name of {shortened(grants[0].principal)!r} would inherit its ACLs,"
                 " so nothing was deleted; add --delete-acls or --keep-acls"
             )
-        rows, revoked = _rows(found), acl_rows(grants)
-        shown = [table("Their ACLs", ACL_COLUMNS, revoked)] if grants else []
+        rows, grant_rows = _rows(to_delete), acl_rows(grants)
+        acl_tables = [table("Their ACLs", ACL_COLUMNS, grant_rows)] if grants else []
         if not dry_run:
             if not yes:
                 also = f" and {counted(len(grants), 'ACL')}" if grants else ""
                 question = f"Delete {counted(len(rows), 'credential')}{also}?"
-                confirm(question, stacked(table("To delete", _COLUMNS, rows), *shown))
-            # In this order, the command can be repeated after a failure.
+                confirm(question, stacked(table("To delete", _COLUMNS, rows), *acl_tables))
+            # The ACLs go first, so that a repeated command still finds the users after a failure.
             await delete_acls(cluster, grants)
-            await users.delete_credentials(cluster, found)
+            await users.delete_credentials(cluster, to_delete)
     report = change_report("deleted", "credential", _COLUMNS, rows, dry_run=dry_run)
     return with_notices(
         Report(
-            document=report.document | {"deleted_acls": revoked}, body=stacked(report.body, *shown)
+            document=report.document | {"deleted_acls": grant_rows},
+            body=stacked(report.body, *acl_tables),
         ),
         ["Open connections stay, with whatever the remaining ACLs allow."],
     )
 
 
 def _new_name(names: list[str]) -> str:
+    """Returns the only name in `names`. Raises `UsageError` if there are several, or it is invalid."""
     name, *rest = names
     if rest:
         raise UsageError(
