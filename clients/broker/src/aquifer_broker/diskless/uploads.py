@@ -1,7 +1,7 @@
 """Uploads a WAL file, and repeats a stalled upload under the file's second name.
 
-The storage service repeats a late PUT under the same name, but a store may make that wait for the stalled
-one. docs/internals/wal.md explains why neither may drop its condition.
+The storage service repeats a late PUT under the same name, but a store may make the repeat wait for
+the stalled PUT. docs/internals/wal.md explains why both PUTs must stay conditional.
 """
 
 import asyncio
@@ -54,22 +54,23 @@ class WalUploads:
         self._now_s = asyncio.get_running_loop().time
         self._watcher: asyncio.Task[None] | None = None
         self._probing: asyncio.Task[None] | None = None
-        self._probe: tuple[WalFileId, Sequence[WalSection]]
+        self._probe_template: tuple[WalFileId, Sequence[WalSection]]
 
     async def put(
         self, file: WalFileId, sections: Sequence[WalSection], timeout_s: float, running: Attempts
     ) -> WalFileId:
-        """Stores a file, and returns the name that was stored first.
+        """Uploads a WAL file, and returns whichever of its two names was stored first.
 
         Only that name may be committed.
 
         Args:
             file: The file's first name.
-            sections: Its batches.
+            sections: The file's batches.
             timeout_s: The time for all attempts together. It begins again whenever the store
-                finishes a file that has not overtaken this one.
-            running: Is left with the slower attempt, which keeps `sections` in memory until it
-                ends. That of a large file is cancelled.
+                finishes another file, unless a much faster upload has shown that this one is stuck.
+            running: A list that receives the attempts. On return it holds the slower attempt, which
+                keeps `sections` in memory until it ends. For a large file that attempt is
+                cancelled.
 
         Raises:
             AquiferError: The last attempt failed. Both names may or may not exist.
@@ -77,27 +78,27 @@ class WalUploads:
         """
         size_bytes = sum(sum(map(len, section.batches)) for section in sections)
         timeout_s *= self.pace.patience
-        first: Transfer | None = None
+        first_attempt: Transfer | None = None
 
         async def write(name: WalFileId) -> None:
-            nonlocal first
+            nonlocal first_attempt
             async with self._transfers.run(size_bytes, timeout_s) as upload:
-                if first is None:
-                    first = upload
+                if first_attempt is None:
+                    first_attempt = upload
                 else:
                     logger.info("wal_put_repeated", file=str(file))
-                    upload.timeout.reschedule(first.timeout.when())
+                    upload.timeout.reschedule(first_attempt.timeout.when())
                 await self._store.put(name, sections)
             self._stored(upload, name, sections)
 
         def may_repeat() -> bool:
-            return first is not None and self._transfers.may_have_stalled(first)
+            return first_attempt is not None and self._transfers.may_have_stalled(first_attempt)
 
         if size_bytes > SMALL_BYTES:
             now_s = self._now_s()
             if delay_s := self.pace.take_start_s(size_bytes, now_s) - now_s:
                 await asyncio.sleep(delay_s)
-            self._probe = file, probe_sections(sections[0].topic_id_partition)
+            self._probe_template = file, probe_sections(sections[0].topic_id_partition)
             if self._watcher is None or self._watcher.done():
                 self._watcher = self._tasks.start(self._watch(timeout_s))
         try:
@@ -114,22 +115,29 @@ class WalUploads:
         self._on_stored(name, sections)
 
     async def _watch(self, timeout_s: float) -> None:
-        """Runs while large files are under way."""
+        """Watches the store's pace for as long as large files are being uploaded.
+
+        It lowers the limit of bytes under way if an upload is far overdue. While uploads are slow,
+        it starts a probe whenever the last measurement of latency is old.
+        """
         await asyncio.sleep(SLOW_S)
         while (upload := self._transfers.oldest_large()) is not None:
             now_s = self._now_s()
             self.pace.note_waiting(upload, now_s)
             is_slow = now_s - upload.started_s >= SLOW_S or self.pace.slow_s(now_s)
-            is_due = is_slow and now_s - self.pace.small_stored_s >= max(
+            is_probe_due = is_slow and now_s - self.pace.small_stored_s >= max(
                 _PROBE_EVERY_S, self.pace.horizon_s
             )
-            if is_due and (self._probing is None or self._probing.done()):
+            if is_probe_due and (self._probing is None or self._probing.done()):
                 self._probing = self._tasks.start(self._put_probe(timeout_s))
             await asyncio.sleep(SLOW_S / 2)
 
     async def _put_probe(self, timeout_s: float) -> None:
-        like, sections = self._probe
-        name = WalFileId(like.epoch, like.broker_id, like.broker_epoch, secrets.randbits(61))
+        """Uploads a tiny file under a random name to measure the store's latency, ignoring failure."""
+        template, sections = self._probe_template
+        name = WalFileId(
+            template.epoch, template.broker_id, template.broker_epoch, secrets.randbits(61)
+        )
         with suppress(AquiferError, TimeoutError):
             async with self._transfers.run(0, timeout_s) as upload:
                 await self._store.put(name, sections)

@@ -2,7 +2,8 @@
 
 Such a client has no backlog that a request could show, yet the time between uploads is all that
 limits it. A steady load with one request in flight also sends right after each response. The
-difference is that it went on creating records while it waited.
+difference is that the steady load goes on creating records while it waits, which their timestamps
+show.
 
 A waiting client that also writes to other brokers pauses before some of its requests on this
 connection, but sends the others at once.
@@ -16,12 +17,14 @@ from typing import Final
 from aquifer_core.formats.batches.batch_layout import Field
 from aquifer_core.formats.batches.record_batch import BatchHeader
 
-_TURNS: Final = 10
+_MIN_STREAK_TURNS: Final = 10
 _PROMPT_SHARE: Final = 0.25
 """The part of the time between uploads within which a request follows a response at once."""
-_LAST_TURNS: Final = (1 << 16) - 1
+_LAST_TURNS_MASK: Final = (1 << 16) - 1
 _IMMEDIATE_TURNS: Final = 4
-"""Of the last 16. A steady load rarely creates so many records just after a response."""
+"""The immediate turns needed among the last 16. A steady load rarely creates so many records just
+after a response.
+"""
 _SMALL_BYTES: Final = 8 << 10
 """A batch of one record that is smaller than this had room for another."""
 _CHECK_EVERY_S: Final = 10.0
@@ -29,9 +32,15 @@ _CHECK_EVERY_S: Final = 10.0
 
 @dataclass(slots=True)
 class Turns:
-    """The turns of one connection. In a turn the client sends one request, or several together, and gets all responses.
+    """Tracks the turns of one connection.
 
-    Times are the event loop's. Timestamps are only compared with each other, so the client's clock need not be right.
+    In a *turn* the client sends one request, or several together, and gets all responses. A
+    *streak* is a run of turns whose records were all created after the turn before was answered. A
+    turn is *prompt* if it begins soon after the client was free to send, and *immediate* if it
+    begins in a quarter of that time.
+
+    Times in seconds are the event loop's. Record timestamps are only compared with each other, so
+    the client's clock need not be right.
 
     Attributes:
         answered_s: When the last turn ended, which the caller sets.
@@ -39,25 +48,30 @@ class Turns:
 
     answered_s: float = -inf
     _started_s: float = -inf
-    _requests: int = 0
-    """Of the previous turn."""
-    _sent: int = 0
+    _previous_turn_requests: int = 0
+
+    _turn_requests: int = 0
     _newest_ms: float = -inf
-    _valid_from_ms: float = -inf
+    _new_from_ms: float = -inf
     _count: int = 0
-    _prompt_count: int = 0
-    _immediate: int = 0
-    """A bit for each of the last turns."""
+    """The turns in the current streak."""
+    _prompt_turns: int = 0
+    _immediate_bits: int = 0
+    """A bit for each of the last 16 turns, set if the turn was immediate."""
     _has_waited_long: bool = False
-    _delays_s: tuple[float, float] = inf, -inf
+    _delay_range_s: tuple[float, float] = inf, -inf
 
     def wants_upload(self, now_s: float, interval_s: float) -> bool:
-        """Whether a waiting client has sent its whole turn.
+        """Returns whether a waiting client has sent its whole turn, so that an upload should start.
 
-        For one interval in ten seconds, no client of the broker wants an upload. One that has
-        stopped waiting then gives itself away.
+        A turn is taken to have as many requests as the previous one. For one `interval_s` in every
+        ten seconds the answer is False for all clients of the broker. That delay exposes a client
+        that has stopped waiting for its writes, because it creates records meanwhile.
         """
-        return self._sent >= self._requests and now_s % _CHECK_EVERY_S >= interval_s
+        return (
+            self._turn_requests >= self._previous_turn_requests
+            and now_s % _CHECK_EVERY_S >= interval_s
+        )
 
     def note_request(
         self,
@@ -70,50 +84,72 @@ class Turns:
         interval_s: float,
         long_s: float,
     ) -> bool:
-        """Notes a request with the headers of its diskless batches, and returns whether the client
-        waits for each write.
+        """Notes a request, and returns whether the client waits for each write.
 
         Args:
-            is_first: No other request is in flight.
+            headers: The headers of the request's diskless batches.
+            now_s: When the request arrived.
+            is_first: No other request is in flight, so this one begins a turn.
             has_true_times: The timestamps are known to be times of creation.
-            long_s: A turn of this length shows that the client creates nothing meanwhile.
+            paused_until_s: The end of the last pause that the broker asked the client to make.
+            interval_s: The usual time between uploads.
+            long_s: A turn of this length shows that the client creates nothing meanwhile. A streak
+                must include one.
         """
         prompt_s, gap_s = _PROMPT_SHARE * interval_s, inf
         if is_first:
-            free_s = max(self.answered_s, min(paused_until_s, now_s))
-            gap_s = now_s - free_s
-            self._has_waited_long |= self._count > 0 and free_s - self._started_s >= long_s
-            waited_s = min(interval_s, self.answered_s - self._started_s) if self._sent else 0
-            self._valid_from_ms = self._newest_ms + 1000 * waited_s / 2
-            self._started_s, self._requests, self._sent = now_s, self._sent, 0
-        self._sent += 1
+            free_to_send_s = max(self.answered_s, min(paused_until_s, now_s))
+            gap_s = now_s - free_to_send_s
+            self._has_waited_long |= self._count > 0 and free_to_send_s - self._started_s >= long_s
+            waited_s = (
+                min(interval_s, self.answered_s - self._started_s) if self._turn_requests else 0
+            )
+            self._new_from_ms = self._newest_ms + 1000 * waited_s / 2
+            self._started_s, self._previous_turn_requests, self._turn_requests = (
+                now_s,
+                self._turn_requests,
+                0,
+            )
+        self._turn_requests += 1
+        # The requests of a turn arrive together, so a straggler ends the streak.
         if not headers or now_s - self._started_s >= prompt_s / 4:
             self._newest_ms = -inf
-            self._start_again()
+            self._reset_streak()
             return False
         oldest_ms = min([header[Field.BASE_TIMESTAMP] for header in headers])
         self._newest_ms = max([header[Field.MAX_TIMESTAMP] for header in headers])
-        is_new = oldest_ms >= self._valid_from_ms and self._newest_ms - oldest_ms < 1000 * prompt_s
+        has_only_new_records = (
+            oldest_ms >= self._new_from_ms and self._newest_ms - oldest_ms < 1000 * prompt_s
+        )
         # A record that has waited in the client arrives later after its timestamp than the others.
         delay_s = now_s - oldest_ms / 1000
-        self._delays_s = min(self._delays_s[0], delay_s), max(self._delays_s[1], delay_s)
-        is_new &= self._delays_s[1] - self._delays_s[0] < prompt_s
-        if not (is_new or (is_first and not has_true_times and _is_one_small_record(headers))):
-            self._start_again()
+        self._delay_range_s = (
+            min(self._delay_range_s[0], delay_s),
+            max(self._delay_range_s[1], delay_s),
+        )
+        has_only_new_records &= self._delay_range_s[1] - self._delay_range_s[0] < prompt_s
+        if not (
+            has_only_new_records
+            or (is_first and not has_true_times and _is_one_small_record(headers))
+        ):
+            self._reset_streak()
         elif is_first:
             self._count += 1
-            self._prompt_count = self._prompt_count + 1 if gap_s < prompt_s else 0
-            is_immediate = is_new and gap_s < prompt_s / 4
-            self._immediate = (self._immediate << 1 | is_immediate) & _LAST_TURNS
+            self._prompt_turns = self._prompt_turns + 1 if gap_s < prompt_s else 0
+            is_immediate = has_only_new_records and gap_s < prompt_s / 4
+            self._immediate_bits = (self._immediate_bits << 1 | is_immediate) & _LAST_TURNS_MASK
         # The last ten turns had only records that were created since the turn before, and enough of
-        # them followed it at once.
-        is_prompt = self._prompt_count >= _TURNS or self._immediate.bit_count() >= _IMMEDIATE_TURNS
-        return self._has_waited_long and self._count >= _TURNS and is_prompt
+        # them began at once after the response.
+        is_prompt = (
+            self._prompt_turns >= _MIN_STREAK_TURNS
+            or self._immediate_bits.bit_count() >= _IMMEDIATE_TURNS
+        )
+        return self._has_waited_long and self._count >= _MIN_STREAK_TURNS and is_prompt
 
-    def _start_again(self) -> None:
-        self._count = self._prompt_count = self._immediate = 0
+    def _reset_streak(self) -> None:
+        self._count = self._prompt_turns = self._immediate_bits = 0
         self._has_waited_long = False
-        self._delays_s = inf, -inf
+        self._delay_range_s = inf, -inf
 
 
 def _is_one_small_record(headers: Sequence[BatchHeader]) -> bool:

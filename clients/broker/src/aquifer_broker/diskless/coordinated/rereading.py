@@ -1,4 +1,4 @@
-"""Reads entries from the journal again, for a tail that has let go of them."""
+"""Reads entries from the journal again, for a tail (in-memory log) that has dropped them."""
 
 import asyncio
 import secrets
@@ -12,7 +12,7 @@ from aquifer_core.journal.logs import LogKey, log_name
 
 
 class EntryReader:
-    """Has one session with the coordinator, which follows one log at a time."""
+    """Reads journal entries through its own coordinator session, one log at a time."""
 
     def __init__(self, client: CoordinatorClient) -> None:
         self._client = client
@@ -21,11 +21,18 @@ class EntryReader:
         self._turn = asyncio.Lock()
 
     async def entries(self, key: LogKey, offsets: range) -> bytes:
-        """Implements `Journal.entries` for any log."""
+        """Returns a log's encoded journal entries for `offsets`, concatenated.
+
+        Entries below the released offset, whose records are tiered or deleted, are left out.
+
+        Raises:
+            UnavailableError: The coordinator did not send an entry that is not released.
+        """
         found: list[bytes] = []
         offset = offsets.start
         async with self._turn:
             while offset < offsets.stop:
+                # The call tells the session to forget every other log that it may still follow.
                 self._followed.add(key)
                 updates = await self._client.follow(
                     self._session,

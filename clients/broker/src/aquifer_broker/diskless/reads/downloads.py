@@ -1,4 +1,9 @@
-"""Downloads ranges of WAL files into the cache, with one request for the nearby batches of all partitions."""
+"""Downloads ranges of WAL files into the cache.
+
+One request to the store covers nearby batches, whatever their partitions. A batch is identified by
+its *coordinates*: its file, position, size and CRC. A batch is *expected* if nobody has asked for
+it yet, but this broker will need it for tiering.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -39,9 +44,12 @@ Failure = AquiferError | TimeoutError
 
 @dataclass(slots=True, eq=False)
 class Download:
-    """The batches of one file that were requested before its task began.
+    """One download from a WAL file, for the batches that were requested before it began.
 
-    A result is None until then, and if it was cancelled.
+    Attributes:
+        cause: The records for which it was first requested; None for a prefetch.
+        results: Each batch's bytes or failure. A result is None until the download has it, and
+            stays None if the download is cancelled.
     """
 
     cause: ReadCause | None
@@ -60,9 +68,10 @@ class _Range:
 
 
 class WalDownloads:
-    """Downloads from one store.
+    """Downloads batches from one store.
 
-    The downloads of one file take turns, and each serves all requests that have arrived.
+    The downloads of one file run one after another, and each serves all requests that have arrived
+    before it begins.
     """
 
     def __init__(self, store: WalStore, cache: WalCache, tasks: TaskOwner) -> None:
@@ -72,12 +81,15 @@ class WalDownloads:
         self._latest: dict[WalFileId, Download] = {}
         self._failures: dict[Coordinates, Failure] = {}
         self._expected: dict[WalFileId, _Range] = {}
-        self._due: dict[WalFileId, None] = {}
+        self._to_prefetch: dict[WalFileId, None] = {}
         self._slots = asyncio.Semaphore(_MAX_READS)
         self._memory = WeightedSemaphore(_MEMORY_BYTES)
 
     def expect(self, file: WalFileId, position: int, size_bytes: int) -> None:
-        """Notes a batch that this broker will tier. The first download from its file takes all of those."""
+        """Notes a batch that this broker will tier, by widening the file's expected range.
+
+        The next download from the file also reads that range, unless it is cached or too sparse.
+        """
         if (expected := self._expected.get(file)) is None:
             self._expected[file] = _Range(position, position + size_bytes, size_bytes)
             return
@@ -88,11 +100,14 @@ class WalDownloads:
             expected.end = position + size_bytes
 
     def expect_soon(self, file: WalFileId, position: int, size_bytes: int) -> None:
-        """As `expect`, for a new commit. It is downloaded while the zone's storage service has the file in memory."""
+        """Notes a newly committed batch that this broker will tier, and schedules its prefetch.
+
+        The prefetch comes soon, while the zone's storage service still has the file in memory.
+        """
         self.expect(file, position, size_bytes)
-        if not self._due:
-            asyncio.get_running_loop().call_later(_AHEAD_DELAY_S, self._download_due)
-        self._due[file] = None
+        if not self._to_prefetch:
+            asyncio.get_running_loop().call_later(_AHEAD_DELAY_S, self._prefetch)
+        self._to_prefetch[file] = None
 
     def retain(self, oldest_epoch: int) -> None:
         """Stops expecting the files of earlier epochs."""
@@ -115,9 +130,10 @@ class WalDownloads:
             download.results[stored] = None
         return download
 
-    def _download_due(self) -> None:
-        due, self._due = self._due, {}
-        for file in due:
+    def _prefetch(self) -> None:
+        """Starts to download the expected ranges of newly committed files that are not cached."""
+        files, self._to_prefetch = self._to_prefetch, {}
+        for file in files:
             if (expected := self._expected.get(file)) is None:
                 continue
             if self._cache.has(file, expected.start, expected.end - expected.start):
@@ -126,39 +142,50 @@ class WalDownloads:
                 self._next_download(file, None)
 
     def _next_download(self, file: WalFileId, cause: ReadCause | None) -> Download:
+        """Returns the file's download that has not begun yet, queueing a new one if there is none."""
         previous = self._latest.get(file)
         if previous is not None and not previous.has_begun:
             return previous
         download = self._latest[file] = Download(cause)
-        before = None if previous is None else previous.task
-        download.task = self._tasks.start(self._serve(file, download, before))
+        previous_task = None if previous is None else previous.task
+        download.task = self._tasks.start(self._serve(file, download, previous_task))
         return download
 
     async def _serve(
         self, file: WalFileId, download: Download, previous: asyncio.Task[None] | None
     ) -> None:
+        """Waits for the file's `previous` download, then fills in the results of `download`.
+
+        Batches that the previous download has brought into the cache are not read again.
+        """
         try:
             if previous is not None:
                 await asyncio.wait([previous])
             download.has_begun, results = True, download.results
-            for stored in results:
-                results[stored] = await self._cache.load(stored) if previous else None
-            wanted = sorted(
-                stored for stored, data in results.items() if not _is_batch(data, stored)
+            for coordinates in results:
+                results[coordinates] = await self._cache.load(coordinates) if previous else None
+            missing = sorted(
+                coordinates
+                for coordinates, data in results.items()
+                if not _is_batch(data, coordinates)
             )
-            get = partial(self._get, file, download)
-            await asyncio.gather(*(get(*group) for group in self._grouped(file, wanted)))
+            download_range = partial(self._download_range, file, download)
+            await asyncio.gather(
+                *(download_range(*group) for group in self._plan_reads(file, missing))
+            )
         finally:
             if self._latest.get(file) is download:
                 del self._latest[file]
 
-    def _grouped(
+    def _plan_reads(
         self, file: WalFileId, wanted: Sequence[Coordinates]
     ) -> list[tuple[range, list[Coordinates]]]:
-        """Ranges to read, each with the batches that wait for it."""
-        parts = [
-            (stored.position, stored.position + stored.size_bytes, [stored]) for stored in wanted
-        ]
+        """Returns the byte ranges to read from a file, each with the `wanted` batches inside it.
+
+        `wanted` must be sorted by position. The file's expected range is added unless it is cached
+        or mostly holds unneeded bytes. Ranges within `_MAX_GAP_BYTES` of each other are merged.
+        """
+        parts = [(batch.position, batch.position + batch.size_bytes, [batch]) for batch in wanted]
         if (expected := self._expected.pop(file, None)) is not None:
             size_bytes = expected.end - expected.start
             is_dense = size_bytes <= _MAX_SPARSENESS * (expected.wanted_bytes + _MAX_GAP_BYTES)
@@ -168,33 +195,46 @@ class WalDownloads:
         groups: list[tuple[range, list[Coordinates]]] = []
         for start, end, batches in parts:
             if groups and start <= groups[-1][0].stop + _MAX_GAP_BYTES:
-                before, others = groups[-1]
-                others += batches
-                groups[-1] = range(before.start, max(before.stop, end)), others
+                last_range, last_batches = groups[-1]
+                last_batches += batches
+                groups[-1] = range(last_range.start, max(last_range.stop, end)), last_batches
             else:
                 groups.append((range(start, end), batches))
         return groups
 
-    async def _get(
-        self, file: WalFileId, download: Download, where: range, wanted: Sequence[Coordinates]
+    async def _download_range(
+        self, file: WalFileId, download: Download, byte_range: range, wanted: Sequence[Coordinates]
     ) -> None:
+        """Reads, verifies and caches one byte range, and records a result for each `wanted` batch.
+
+        If the range is corrupt and holds more than one batch, each wanted batch is read again
+        alone.
+        """
         try:
-            data = await self._read(file, where, download.cause)
+            data = await self._read(file, byte_range, download.cause)
             found = [
-                data[stored.position - where.start :][: stored.size_bytes] for stored in wanted
+                data[batch.position - byte_range.start :][: batch.size_bytes] for batch in wanted
             ]
-            _verify(file, where, data, zip(found, wanted, strict=True))
+            _verify(file, byte_range, data, zip(found, wanted, strict=True))
         except (AquiferError, TimeoutError) as error:
-            if isinstance(error, CorruptDataError) and wanted and wanted[0].size_bytes < len(where):
+            if (
+                isinstance(error, CorruptDataError)
+                and wanted
+                and wanted[0].size_bytes < len(byte_range)
+            ):
                 # Damage to one partition's range must not fail its neighbours.
-                alone = [(range(e.position, e.position + e.size_bytes), [e]) for e in wanted]
-                await asyncio.gather(*(self._get(file, download, *group) for group in alone))
+                single_batches = [
+                    (range(e.position, e.position + e.size_bytes), [e]) for e in wanted
+                ]
+                await asyncio.gather(
+                    *(self._download_range(file, download, *group) for group in single_batches)
+                )
             else:
                 self._fail(download, wanted, error)
             return
-        self._cache.put(file, where.start, data)
+        self._cache.put(file, byte_range.start, data)
         # A view of a few bytes would keep the rest in memory after the cache has let go of it.
-        is_sparse = len(where) > 2 * sum(map(len, found))
+        is_sparse = len(byte_range) > 2 * sum(map(len, found))
         download.results.update(zip(wanted, map(bytes, found) if is_sparse else found, strict=True))
 
     async def _read(self, file: WalFileId, where: range, cause: ReadCause | None) -> memoryview:
@@ -223,13 +263,22 @@ def _is_batch(data: Buffer | Failure | None, stored: Coordinates) -> bool:
 
 def _verify(
     file: WalFileId,
-    where: range,
+    byte_range: range,
     data: memoryview,
     wanted: Iterable[tuple[memoryview, Coordinates]],
 ) -> None:
-    """Checks every batch as it enters the process, so that no later read has to."""
+    """Checks downloaded bytes as they enter the process, so that no later read has to.
+
+    `data` must fill `byte_range` with whole batches whose CRCs are right. Each pair in `wanted` has
+    a batch's bytes and the coordinates that they must match.
+
+    Raises:
+        CorruptRecordError: A check failed.
+    """
     end = 0
     for header, start, end in iter_headers(data):
         check_crc(data[start:end], header)
-    if end != len(where) or not all(_is_batch(*pair) for pair in wanted):
-        raise CorruptRecordError(f"WAL file {file} has a different batch at position {where.start}")
+    if end != len(byte_range) or not all(_is_batch(*pair) for pair in wanted):
+        raise CorruptRecordError(
+            f"WAL file {file} has a different batch at position {byte_range.start}"
+        )

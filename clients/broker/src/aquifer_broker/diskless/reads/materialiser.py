@@ -1,4 +1,9 @@
-"""Turns a log's committed batches into records, without contacting another broker."""
+"""Reads the records of a diskless log from WAL files, without contacting another broker.
+
+A diskless segment (`WalBatches`) holds only each batch's offsets and *coordinates*: its WAL file,
+position, size and CRC. To *materialise* batches is to get their bytes and turn them into the
+records that a consumer sees. A `batches` range holds indexes of batches in a segment, not offsets.
+"""
 
 import asyncio
 from collections.abc import Mapping
@@ -37,7 +42,11 @@ _DOWNLOAD_BATCHES: Final = 256
 
 
 class Materialiser:
-    """Implements `RecordSource` for one partition. It has a task only to report a failed download."""
+    """Implements `RecordSource` for one partition, from the WAL cache and from downloads.
+
+    The only tasks that it starts itself diagnose failed downloads. `_reports` holds such a task
+    for a batch, and then for a short time the error that the task found.
+    """
 
     __slots__ = ("_cache", "_downloads", "_has_loss", "_log", "_metadata", "_reports", "_tasks")
 
@@ -58,35 +67,45 @@ class Materialiser:
         self._reports: dict[Coordinates, asyncio.Task[None] | AquiferError] = {}
 
     def from_memory(self, segment: WalBatches, batches: range) -> bytes:
-        # `read` notices a repair.
+        # While a batch is noted as unreadable, reads must go through `read`, which notices a repair.
         return b"" if self._has_loss else segment.materialise(batches, self._cache.find)
 
     def prepare(self, segment: WalBatches, batches: range) -> Missing | None:
+        """Starts to download the first batch of the range that is not cached, and those after it.
+
+        Returns the task to wait for, with the size of the cached batches before the missing one.
+        Returns None if a read need not wait: everything is cached, or the missing batch has a
+        recent error that the read will raise.
+        """
         has, downloads = self._cache.has, self._downloads
-        missing = next(
-            (numbered for numbered in segment.stored(batches) if not has(*numbered[1][:3])), None
-        )
+        missing = next((entry for entry in segment.stored(batches) if not has(*entry[1][:3])), None)
         if missing is None:
             return None
-        number, stored = missing
-        report = self._reports.get(stored)
-        if report is None and (failure := downloads.failure_of(stored)) is not None:
-            work = self._keep_report(segment, number, stored, failure)
-            report = self._reports[stored] = self._tasks.start(work)
-        if isinstance(report, AquiferError):
+        index, coordinates = missing
+        task_or_error = self._reports.get(coordinates)
+        if task_or_error is None and (failure := downloads.failure_of(coordinates)) is not None:
+            work = self._cache_diagnosis(segment, index, coordinates, failure)
+            task_or_error = self._reports[coordinates] = self._tasks.start(work)
+        if isinstance(task_or_error, AquiferError):
             return None
-        if report is None:
-            download = downloads.pending(stored)
-            report = (download or self._request(segment, range(number, batches.stop))[stored]).task
-        return Missing(report, segment.size_of(range(batches.start, number)))
+        if task_or_error is None:
+            download = downloads.pending(coordinates)
+            task_or_error = (
+                download or self._request(segment, range(index, batches.stop))[coordinates]
+            ).task
+        return Missing(task_or_error, segment.size_of(range(batches.start, index)))
 
     async def read(self, segment: WalBatches, batches: range) -> bytes:
-        found: dict[tuple[WalFileId, int], Buffer] = {}
-        for _, stored in segment.stored(batches):
-            if (data := await self._cache.load(stored)) is None:
+        """Returns the records of the range's leading cached batches; downloads if there are none.
+
+        A successful read also clears any record of these offsets as unreadable.
+        """
+        cached: dict[tuple[WalFileId, int], Buffer] = {}
+        for _, coordinates in segment.stored(batches):
+            if (data := await self._cache.load(coordinates)) is None:
                 break
-            found[stored[:2]] = data
-        records = segment.materialise(batches, partial(_find, found))
+            cached[coordinates[:2]] = data
+        records = segment.materialise(batches, partial(_find, cached))
         records = records or await self._download(segment, batches)
         losses, stop = self._log.losses, segment.limited(batches, len(records)).stop
         losses.note_read(range(segment.offsets[batches.start], segment.offsets[stop]))
@@ -94,50 +113,76 @@ class Materialiser:
         return records
 
     def _request(self, segment: WalBatches, batches: range) -> dict[Coordinates, Download]:
-        """Requests the first batch, and those after it that are not cached."""
+        """Requests the download of the range's first batch, and of later ones that are not cached.
+
+        At most `_DOWNLOAD_BATCHES` batches and about `_DOWNLOAD_BYTES` are considered. Returns the
+        download of each requested batch.
+        """
         batches = segment.limited(batches[:_DOWNLOAD_BATCHES], _DOWNLOAD_BYTES)
         offsets = range(segment.offsets[batches.start], segment.offsets[batches.stop])
         cause = telemetry.ReadCause(self._log.topic_id_partition, offsets)
         has, request = self._cache.has, self._downloads.request
         return {
-            stored: request(stored, cause)
-            for number, stored in segment.stored(batches)
-            if number == batches.start or not has(*stored[:3])
+            coordinates: request(coordinates, cause)
+            for index, coordinates in segment.stored(batches)
+            if index == batches.start or not has(*coordinates[:3])
         }
 
     async def _download(self, segment: WalBatches, batches: range) -> bytes:
-        """Downloads batches. It stops before one that was cached or cannot be read, and raises if
-        it cannot read the first.
+        """Downloads the range's leading batches and returns their records.
+
+        The result ends before the first batch that was already cached or could not be read. If the
+        very first batch cannot be read, its error is raised.
         """
-        self._check_local(segment, batches.start)
+        self._check_still_local(segment, batches.start)
         _, first = next(segment.stored(batches))
-        if isinstance(report := self._reports.get(first), AquiferError):
-            has_left = isinstance(report, NotLeaderError)
-            raise (NotLeaderError if has_left else RemoteStorageUnavailableError)(str(report))
+        if isinstance(recent_error := self._reports.get(first), AquiferError):
+            has_left_broker = isinstance(recent_error, NotLeaderError)
+            raise (NotLeaderError if has_left_broker else RemoteStorageUnavailableError)(
+                str(recent_error)
+            )
         requested = self._request(segment, batches)
         await asyncio.wait({download.task for download in requested.values()})
-        results = {stored: download.results[stored] for stored, download in requested.items()}
+        results = {
+            coordinates: download.results[coordinates]
+            for coordinates, download in requested.items()
+        }
         if not isinstance(result := results[first], Buffer):
             await self._report(
                 segment, batches.start, result or UnavailableError("the broker is stopping")
             )
-        found = {stored[:2]: data for stored, data in results.items() if isinstance(data, Buffer)}
+        found = {
+            coordinates[:2]: data
+            for coordinates, data in results.items()
+            if isinstance(data, Buffer)
+        }
         return segment.materialise(batches, partial(_find, found))
 
-    async def _keep_report(
-        self, segment: WalBatches, number: int, stored: Coordinates, failure: Failure
+    async def _cache_diagnosis(
+        self, segment: WalBatches, index: int, coordinates: Coordinates, failure: Failure
     ) -> None:
-        """Caches a failed read's error, which fetches get for a while instead of asking the store
-        and the metadata again.
+        """Works out the error for a batch whose download failed, and keeps it for `RETRY_S`.
+
+        Meanwhile fetches get that error without asking the store and the metadata service again.
         """
         try:
-            await self._report(segment, number, failure)
+            await self._report(segment, index, failure)
         except AquiferError as error:
-            self._reports[stored] = error
+            self._reports[coordinates] = error
         finally:
-            asyncio.get_running_loop().call_later(RETRY_S, self._reports.pop, stored)
+            asyncio.get_running_loop().call_later(RETRY_S, self._reports.pop, coordinates)
 
     async def _report(self, segment: WalBatches, number: int, error: Failure) -> NoReturn:
+        """Raises the error that a reader gets when the download of the batch at `number` failed.
+
+        If the WAL file is missing or corrupt, the batch may have been tiered meanwhile, so the
+        metadata service is asked before the batch is recorded as lost.
+
+        Raises:
+            NotLeaderError: The log has left this broker.
+            OffsetOutOfRangeError: The batch has left the local log.
+            RemoteStorageUnavailableError: The batch is still needed and cannot be read.
+        """
         log = self._log
         if not log.is_online:
             raise NotLeaderError(f"{log.topic_id_partition} is no longer on this broker") from error
@@ -147,7 +192,7 @@ class Materialiser:
             await refresh_release(log, self._metadata)
             if segment.offsets[number] < log.diskless.released_offset:
                 log.serve_remotely_below(log.diskless.released_offset)
-        self._check_local(segment, number)
+        self._check_still_local(segment, number)
         message = (
             f"cannot read offset {segment.offsets[number]} of {log.topic_id_partition}"
             f" from WAL file {segment.files[number]}: {str(error) or 'timed out'}"
@@ -158,29 +203,30 @@ class Materialiser:
             self._note_loss(segment, number, message)
         raise RemoteStorageUnavailableError(message) from error
 
-    def _note_loss(self, segment: WalBatches, number: int, cause: str) -> None:
-        """Records an unreadable batch.
+    def _note_loss(self, segment: WalBatches, index: int, cause: str) -> None:
+        """Records that the batch at `index` is unreadable, or replaces it with an empty filler.
 
-        A loss that an operator has accepted takes effect only now, so that a file that was put back
-        is still read.
+        It is replaced if its records are already deleted, or if an operator has accepted their
+        loss. An accepted loss takes effect only here, after a failed read, so that a file that was
+        put back is still read.
         """
-        log, last_offset = self._log, segment.offsets[number + 1] - 1
-        lost = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
+        log, last_offset = self._log, segment.offsets[index + 1] - 1
+        dispensable = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
         if last_offset < log.log_start_offset:
             # Deleted records must not hold up the tiering of those that follow.
             deleted = range(segment.number_of(log.log_start_offset))
-            same = (n for n in deleted if segment.files[n] == segment.files[number])
-            lost = [range(segment.offsets[n], segment.offsets[n + 1]) for n in same]
-        if any(last_offset in offsets for offsets in lost):
-            log.diskless.give_up(segment, lost)
+            in_same_file = (n for n in deleted if segment.files[n] == segment.files[index])
+            dispensable = [range(segment.offsets[n], segment.offsets[n + 1]) for n in in_same_file]
+        if any(last_offset in offsets for offsets in dispensable):
+            log.diskless.give_up(segment, dispensable)
         else:
             log.losses.note_unreadable(last_offset, cause)
             self._has_loss = True
 
-    def _check_local(self, segment: WalBatches, number: int) -> None:
-        if segment.offsets[number + 1] <= self._log.held_start_offset:
+    def _check_still_local(self, segment: WalBatches, index: int) -> None:
+        if segment.offsets[index + 1] <= self._log.held_start_offset:
             raise OffsetOutOfRangeError(
-                f"offset {segment.offsets[number]} has left the local log of {self._log.topic_id_partition}"
+                f"offset {segment.offsets[index]} has left the local log of {self._log.topic_id_partition}"
             )
 
 
