@@ -1,4 +1,10 @@
-"""`aquifer link catch-up`, `promote`, `unfence` and `delete`."""
+"""`aquifer link catch-up`, `promote`, `unfence` and `delete`.
+
+A link's *copies* are the read-only topics that it copies from its *source* cluster. A *promotion*
+makes them writable; it is *final* once it cannot be stopped, even if the topics accept no writes
+yet. A *fence* is an ACL that denies writes at the source. The *checklist* has the open items that
+hold up a promotion, and *blockers* are sentences on why a wait has failed.
+"""
 
 import sys
 import time
@@ -25,9 +31,10 @@ from aquifer_admin.terminal.render import Report, print_aside, sentences, stacke
 from aquifer_admin.terminal.units import seconds
 
 _SAY_WAITING_S: Final = 5.0
-_FORCE: Final = "Records that have not arrived are never copied. Promote anyway?"
+_BLOCKERS_SHOWN: Final = 3
+_FORCE_QUESTION: Final = "Records that have not arrived are never copied. Promote anyway?"
 _INTERRUPTED: Final = 130
-_UNREAD: Final = (
+_SOURCE_UNREAD: Final = (
     "The source could not be read afterwards, so it is unknown whether it has later records; see "
     "`aquifer link status`."
 )
@@ -57,7 +64,7 @@ async def catch_up(
     before = link_status(await read_link(session.metadata, name, timeout_s))
     names = chosen_topics(before, topics or ())
     promoter = Promoter(
-        session.metadata, before, names, wait_s=wait_s, timeout_s=timeout_s, on_wait=_waiting()
+        session.metadata, before, names, wait_s=wait_s, timeout_s=timeout_s, on_wait=_wait_printer()
     )
     blockers = (await promoter.catch_up(for_s or 0)).blockers
     after = link_status(await read_link(session.metadata, name))
@@ -129,10 +136,12 @@ async def promote_topics(
     )
     metadata, timeout_s = session.metadata, session.options.timeout_s
     if force and not yes and not is_interactive():
-        confirm(_FORCE)
-    first_s = timeout_s if wait_s is None else min(wait_s, timeout_s)
+        confirm(_FORCE_QUESTION)
+    report_wait_s = timeout_s if wait_s is None else min(wait_s, timeout_s)
     found = await (
-        read_or_revive(session, name, first_s) if force else read_link(metadata, name, first_s)
+        read_or_revive(session, name, report_wait_s)
+        if force
+        else read_link(metadata, name, report_wait_s)
     )
     before = link_status(found)
     names = chosen_topics(before, topics or ())
@@ -147,34 +156,35 @@ async def promote_topics(
         accepted=accepted,
         wait_s=wait_s,
         timeout_s=timeout_s,
-        on_wait=_waiting(),
+        on_wait=_wait_printer(),
     )
     async with AsyncExitStack() as stack:
-        fenced = None
+        source_to_fence = None
         if fence:
             settings = source_settings(found.link, source, command_config)
-            fenced = await stack.enter_async_context(
+            source_to_fence = await stack.enter_async_context(
                 connect_source(session, settings, before.source_cluster_id)
             )
-            await unfenced(fenced, names)
+            # This raises early if the source cannot be fenced.
+            await unfenced(source_to_fence, names)
         if dry_run:
             return await _outcome(session, before, names, await promoter.dry_run(), is_dry_run=True)
         if force and not yes:
             confirm(
-                _FORCE,
+                _FORCE_QUESTION,
                 stacked(
                     shared.topics_table(before, names),
                     *([shared.checklist_table(before.checklist)] if before.checklist else ()),
                 ),
             )
         elif has_copies and will_ask:
-            if (ready := await promoter.await_readiness(will_fence=fence)).blockers:
-                return await _outcome(session, before, names, ready)
-            now = link_status(await read_link(metadata, name))
+            if (readiness := await promoter.await_readiness(will_fence=fence)).blockers:
+                return await _outcome(session, before, names, readiness)
+            current = link_status(await read_link(metadata, name))
             subject = stacked(
-                shared.topics_table(now, names),
-                *shared.omissions(now),
-                shared.checklist_table(ready.checklist or ()),
+                shared.topics_table(current, names),
+                *shared.omissions(current),
+                shared.checklist_table(readiness.checklist or ()),
             )
             question = "" if fence or clients_stopped else "Have all their clients stopped? "
             confirm(
@@ -182,7 +192,9 @@ async def promote_topics(
             )
             clients_stopped = True
         with cancelling_on_signals():
-            result = await promoter.promote(force=force, source=fenced, has_word=clients_stopped)
+            result = await promoter.promote(
+                force=force, source=source_to_fence, has_word=clients_stopped
+            )
     return await _outcome(session, before, names, result, is_of_all=not topics)
 
 
@@ -197,8 +209,8 @@ async def unfence(
     """Allow writes at the source again to the topics that this link has fenced and not promoted."""
     link = (await read_link(session.metadata, name)).link
     settings = source_settings(link, source, command_config)
-    async with connect_source(session, settings, link.source_cluster_id) as theirs:
-        lifted = await lift_all(session.metadata, name, theirs)
+    async with connect_source(session, settings, link.source_cluster_id) as source_cluster:
+        lifted = await lift_all(session.metadata, name, source_cluster)
     text = (
         "".join(named("Lifted the fence of", lifted))
         or "The link has fenced no topic that it still copies"
@@ -230,13 +242,14 @@ async def delete(
         and before.source
         and not force
     ):
-        looking = Promoter(session.metadata, before, promoted, timeout_s=session.options.timeout_s)
-        # The metadata service refuses for what that look finds.
-        if (seen := await looking.look_at_source()).left_behind is None:
+        promoter = Promoter(session.metadata, before, promoted, timeout_s=session.options.timeout_s)
+        # If the comparison finds records that only the source has, the metadata service refuses
+        # the deletion. So only an unreadable source has to be refused here.
+        if (comparison := await promoter.look_at_source()).left_behind is None:
             raise PreconditionError(
                 (
                     "the source may have records that the promoted topics lack, and cannot be "
-                    f"read ({seen.blockers[0].partition('; ')[0]}); repeat the command, or if the "
+                    f"read ({comparison.blockers[0].partition('; ')[0]}); repeat the command, or if the "
                     "source is gone for good, add --force"
                 ),
                 reason=ErrorReason.NOT_READY,
@@ -251,12 +264,12 @@ async def delete(
         document={"link": name, "deleted_topics": deleted},
         body=stacked(f"Deleted link {name}, and {counted(len(deleted), 'topic')} with it."),
     )
-    left = [
+    only_at_source = [
         f"{row.lag:,} of {row.topic}"
         for row in before.topics
         if row.state == "promoted" and row.lag
     ]
-    notices = named("Only the source has these offsets", left) + named(
+    notices = named("Only the source has these offsets", only_at_source) + named(
         "Writes at the source may still be denied by an ACL, which no other link lifts, for",
         before.fenced,
     )
@@ -266,6 +279,7 @@ async def delete(
 def _check_options(
     accepted: Sequence[str], *, has_unused_login: bool, is_forced_dry_run: bool
 ) -> None:
+    """Raises `BadParameter` for options of `promote` that are unknown or do not go together."""
     for is_wrong, text in (
         (has_unused_login, "--source and --command-config are only for --fence"),
         (set(accepted) - set(ACCEPTABLE), f"--accept takes {', '.join(ACCEPTABLE)}"),
@@ -287,9 +301,16 @@ async def _outcome(
     is_dry_run: bool = False,
     is_of_all: bool = False,
 ) -> Report:
-    """Reports how a promotion has ended. That is known, so a later failure must not hide it.
+    """Reports how the promotion of the topics `names`, or its dry run, has ended.
 
-    `is_of_all` says that the operator has asked for all topics of the link.
+    It reads the link again for the table. A failure to do so is only a notice, so that it cannot
+    hide the result. A link without a source, which was recreated only for a forced promotion, is
+    deleted once all its topics are promoted.
+
+    Args:
+        before: the link's status before the promotion.
+        is_of_all: the operator has asked for all topics of the link, so it is an error if a final
+            promotion lacks topics that the link has found meanwhile.
     """
     after, wanted, notices, withheld = before, set(names), [], []
     try:
@@ -302,19 +323,20 @@ async def _outcome(
             f"The link could not be read again, so the table may be outdated: {error.message}."
         )
     is_final, outcome = result.outcome != "unchanged", result.outcome
-    earlier = {
+    past_copying = {
         row.topic: row.state
         for row in after.topics
         if row.topic in wanted and row.state != "copying"
     }
-    if earlier and not is_final:
+    if past_copying and not is_final:
+        # This run has changed nothing, so these topics were promoted by another.
         texts = named(
             "The promotion of these topics is already final, so keep their clients away from the source",
-            earlier,
+            past_copying,
         )
         notices += [f"{text}." for text in texts]
-        if len(earlier) == len(wanted):
-            outcome = "final" if "promoting" in earlier.values() else "promoted"
+        if len(past_copying) == len(wanted):
+            outcome = "final" if "promoting" in past_copying.values() else "promoted"
     if is_final and not before.source:
         notices.append(
             "The ACLs and quotas that the link had copied went with it; create those that the clients need."
@@ -333,24 +355,25 @@ async def _outcome(
         for what in result.left_behind or ()
     )
     unpromoted = {row.topic for row in after.topics if row.state in ("copying", "refused")}
-    later = sorted(unpromoted - wanted) if is_of_all and is_final else []
+    found_meanwhile = sorted(unpromoted - wanted) if is_of_all and is_final else []
     errors += (
         f"the promotion is final, but {text}; they take no writes here, so stop their clients and repeat the command"
-        for text in named("it lacks the topics that the link has found meanwhile", later)
+        for text in named("it lacks the topics that the link has found meanwhile", found_meanwhile)
     )
     errors += (f"the promotion is final, but {finding.text}" for finding in withheld if is_final)
     if result.outcome == "promoted" and result.left_behind is None:
-        notices.append(_UNREAD)
-    body = [shared.topics_table(after, [*names, *later]), *shared.omissions(after)]
+        notices.append(_SOURCE_UNREAD)
+    body = [shared.topics_table(after, [*names, *found_meanwhile]), *shared.omissions(after)]
     if is_dry_run and result.checklist is not None:
         body.append(shared.checklist_table(result.checklist))
+    # The blockers come first in `errors`. A dry run omits them if it shows open items instead.
     report = Report(
         document={
             "ok": not errors,
             "link": before.name,
             "outcome": outcome,
             "topics": [asdict(row) for row in after.topics if row.topic in wanted],
-            "later_topics": later,
+            "later_topics": found_meanwhile,
             "blockers": list(result.blockers),
             "checklist": None if result.checklist is None else list(map(asdict, result.checklist)),
             "left_behind": None if result.left_behind is None else list(result.left_behind),
@@ -364,14 +387,16 @@ async def _outcome(
     return with_notices(report, notices)
 
 
-def _waiting() -> Callable[[Sequence[str]], None]:
+def _wait_printer() -> Callable[[Sequence[str]], None]:
     """Returns a function that now and then tells a terminal what a promotion waits for."""
-    said_s = time.monotonic()
+    printed_at_s = time.monotonic()
 
     def say(blockers: Sequence[str]) -> None:
-        nonlocal said_s
-        if sys.stderr.isatty() and time.monotonic() - said_s >= _SAY_WAITING_S:
-            said_s = time.monotonic()
-            print_aside(sentences([f"Waiting: {blocker}" for blocker in blockers[:3]]))
+        nonlocal printed_at_s
+        if sys.stderr.isatty() and time.monotonic() - printed_at_s >= _SAY_WAITING_S:
+            printed_at_s = time.monotonic()
+            print_aside(
+                sentences([f"Waiting: {blocker}" for blocker in blockers[:_BLOCKERS_SHOWN]])
+            )
 
     return say

@@ -1,4 +1,8 @@
-"""`aquifer link verify`."""
+"""`aquifer link verify`: compares a link's topics in this cluster with those at its source.
+
+A partition's *due* offset is the offset up to which this cluster should have the source's records.
+An *expected* difference is shown, but does not fail the command.
+"""
 
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -39,7 +43,7 @@ from aquifer_admin.terminal.units import bytes_per_second
 
 _LACKING: Final = (Check.TOPICS, Check.CONFIGS, Check.SETTINGS)
 """The kinds of item about what the source has and this cluster lacks, and which no comparison here covers."""
-_CATCH_UP: Final = 6
+_CATCH_UP_TIMEOUTS: Final = 6
 """The copies get this many times --timeout to catch up."""
 _DIFFERENCE: Final = Column(key="difference", header="DIFFERENCE", wraps=True, bad=bool)
 _COMPARED: Final = (
@@ -112,31 +116,31 @@ async def verify(
     copying = {row.topic for row in status.topics if row.state == "copying"}
     groups = GroupComparison(names, LinkPatterns(link.topics, groups=link.groups).has_group)
     async with AsyncExitStack() as stack:
-        theirs = await stack.enter_async_context(
+        source_cluster = await stack.enter_async_context(
             connect_source(session, settings, link.source_cluster_id)
         )
         try:
-            own = ClientSettings.read(target, target_config, option="--target")
-            ours = await stack.enter_async_context(connect(session, own))
+            target_settings = ClientSettings.read(target, target_config, option="--target")
+            this_cluster = await stack.enter_async_context(connect(session, target_settings))
         except AquiferError as error:
             options = "for this cluster, use --target and --target-command-config"
             raise extended(error, options) from error
-        if ours.cluster_id != snapshot.cluster_id:
+        if this_cluster.cluster_id != snapshot.cluster_id:
             raise typer.BadParameter(
                 "it leads to another cluster than --metadata", param_hint="--target"
             )
-        keep_to_quotas(theirs)
-        keep_to_quotas(ours)
+        keep_to_quotas(source_cluster)
+        keep_to_quotas(this_cluster)
         if GROUPS not in link.skipped:
-            await groups.read_source(theirs, link.groups)
+            await groups.read_source(source_cluster, link.groups)
         copies, promoted = sorted(copying.intersection(names)), set(names) - copying
-        due = await list_ends(theirs, copies, committed=True)
-        await _await_copies(session, status, ours, due)
-        due |= await list_ends(theirs, promoted, committed=False)
+        due = await list_ends(source_cluster, copies, committed=True)
+        await _await_copies(session, status, this_cluster, due)
+        due |= await list_ends(source_cluster, promoted, committed=False)
         with stages() as progress:
             results = await compare_topics(
-                theirs,
-                ours,
+                source_cluster,
+                this_cluster,
                 names,
                 last=last,
                 copying=copying,
@@ -144,61 +148,86 @@ async def verify(
                 bytes_per_second=rate or 0,
                 progress=progress,
             )
-        of_groups = await groups.compare(theirs, ours)
-        configs, access = await compare_configs(theirs, ours, names), list[Mismatch]()
+        group_mismatches = await groups.compare(source_cluster, this_cluster)
+        configs, access = (
+            await compare_configs(source_cluster, this_cluster, names),
+            list[Mismatch](),
+        )
         if copies and GROUPS not in link.skipped:
             stale = await groups.find_stale(
-                theirs, partial(read_copied_offsets, session.metadata, found)
+                source_cluster, partial(read_copied_offsets, session.metadata, found)
             )
-            of_groups += [
+            group_mismatches += [
                 row
                 for row in stale
-                if row.subject not in {one.subject for one in of_groups if not one.is_expected}
+                if row.subject
+                not in {entry.subject for entry in group_mismatches if not entry.is_expected}
             ]
         if ACLS not in link.skipped:
-            access += await compare_acls(theirs, ours, names, {*promoted, *status.fenced})
+            access += await compare_acls(
+                source_cluster, this_cluster, names, {*promoted, *status.fenced}
+            )
         if QUOTAS not in link.skipped:
-            access += await compare_quotas(theirs, ours)
+            access += await compare_quotas(source_cluster, this_cluster)
     status = link_status(await read_link(session.metadata, name))
     checklist = status.checklist if copying.issubset(names) else None
-    skipped = [f"{kind}, because the link skips them" for kind in link.skipped]
-    skipped += status.not_checked
-    skipped += named(
-        "what Kafka Streams has purged here of", [one for one in promoted if one.endswith(PURGED)]
+    not_compared = [f"{kind}, because the link skips them" for kind in link.skipped]
+    not_compared += status.not_checked
+    not_compared += named(
+        "what Kafka Streams has purged here of",
+        [entry for entry in promoted if entry.endswith(PURGED)],
     )
     if last is not None:
-        skipped.append(f"all but the last {counted(last, 'offset')} of each partition")
+        not_compared.append(f"all but the last {counted(last, 'offset')} of each partition")
     if checklist is None:
-        skipped.append(
+        not_compared.append(
             "settings and the clients' other topics, which the checklist has only for all copies of a link together"
         )
-    items = [item for item in checklist or () if item.kind in _LACKING]
+    open_items = [item for item in checklist or () if item.kind in _LACKING]
     report = _verdict(
-        results, configs, of_groups, access, groups.count, items=items, skipped=skipped
+        results,
+        configs,
+        group_mismatches,
+        access,
+        groups.count,
+        items=open_items,
+        skipped=not_compared,
     )
-    return with_notices(report, [f"Not compared: {what}." for what in skipped])
+    return with_notices(report, [f"Not compared: {what}." for what in not_compared])
 
 
 async def _await_copies(
-    session: Session, status: LinkStatus, ours: KafkaCluster, due: Mapping[PartitionKey, int]
+    session: Session,
+    status: LinkStatus,
+    this_cluster: KafkaCluster,
+    due: Mapping[PartitionKey, int],
 ) -> None:
-    """Gives the link some time to copy up to the due offsets. A viewer may not hurry it, and waits
-    for its next segments.
+    """Waits, for a limited time, until `this_cluster` has each partition up to its `due` offset.
+
+    It first asks the link to catch up without pauses. A login with the viewer role may not ask for
+    that, and just waits for the link's next segments.
     """
 
-    async def behind(_: object = None) -> Results[str, None]:
-        ends = await list_ends(ours, {name for name, _ in due}, committed=True)
-        lacking = {key[0] for key, end in due.items() if ends.get(key, 0) < end}
-        return {name: UnavailableError("behind") if name in lacking else None for name, _ in due}
+    async def check_topics(_: object = None) -> Results[str, None]:
+        """Maps each topic to None if it has caught up, or else to an error that causes a retry."""
+        ends = await list_ends(this_cluster, {name for name, _ in due}, committed=True)
+        topics_behind = {key[0] for key, end in due.items() if ends.get(key, 0) < end}
+        return {
+            name: UnavailableError("behind") if name in topics_behind else None for name, _ in due
+        }
 
-    if names := sorted(name for name, error in (await behind()).items() if error):
+    if names := sorted(name for name, error in (await check_topics()).items() if error):
         timeout_s = session.options.timeout_s
         promoter = Promoter(
-            session.metadata, status, names, wait_s=_CATCH_UP * timeout_s, timeout_s=timeout_s
+            session.metadata,
+            status,
+            names,
+            wait_s=_CATCH_UP_TIMEOUTS * timeout_s,
+            timeout_s=timeout_s,
         )
         with suppress(AquiferError):
             await promoter.catch_up()
-        await ours.retrying(names, behind)
+        await this_cluster.retrying(names, check_topics)
 
 
 def _verdict(
@@ -211,8 +240,17 @@ def _verdict(
     items: Sequence[OpenItem],
     skipped: Sequence[str],
 ) -> Report:
-    differing = len(items) + sum(bool(row.difference) for row in results)
-    differing += sum(not row.is_expected for row in (*configs, *groups, *access))
+    """Reports the differences between the two clusters. Exits with 1 if any is not expected.
+
+    Args:
+        results: the comparison of each partition's records.
+        access: the mismatches of ACLs and quotas.
+        group_count: how many groups were compared.
+        items: open items of the link's checklist, each of which counts as a difference.
+        skipped: what was not compared.
+    """
+    difference_count = len(items) + sum(bool(row.difference) for row in results)
+    difference_count += sum(not row.is_expected for row in (*configs, *groups, *access))
     offsets = counted(sum(row.end_offset - row.start_offset for row in results), "offset")
     verdict = f"Both sides are the same in {offsets} and {counted(max(0, group_count - len(groups)), 'group')}."
     if lag := sum(row.lag for row in results):
@@ -242,7 +280,7 @@ def _verdict(
         tables.append(shared.checklist_table(items))
     return Report(
         document={
-            "ok": not differing,
+            "ok": not difference_count,
             "partitions": partitions,
             "configs": config_rows,
             "groups": group_rows,
@@ -251,7 +289,8 @@ def _verdict(
             "not_compared": list(skipped),
         },
         body=stacked(
-            *tables, f"Found {counted(differing, 'difference')}." if differing else verdict
+            *tables,
+            f"Found {counted(difference_count, 'difference')}." if difference_count else verdict,
         ),
-        exit_code=int(bool(differing)),
+        exit_code=int(bool(difference_count)),
     )
