@@ -29,6 +29,7 @@ class WriteScheduler:
         loop.call_soon(self._pass_on)
 
     def _pass_on(self) -> None:
+        """Gives this iteration's write to the first waiter, or leaves it free if nobody waits."""
         while self._waiting:
             turn = self._waiting.popleft()
             # Skip cancelled waiters.
@@ -41,17 +42,17 @@ class WriteScheduler:
 
 def slices_of(buffers: Sequence[Buffer], max_bytes: int) -> Iterator[list[Buffer]]:
     """Splits buffers into slices of bounded total size, in order and without copying."""
-    taken: list[Buffer] = []
-    left = max_bytes
+    current_slice: list[Buffer] = []
+    room_bytes = max_bytes
     for buffer in buffers:
         rest: Buffer = buffer
-        while len(rest) > left:
+        while len(rest) > room_bytes:
             view = memoryview(rest)
-            if left:
-                taken.append(view[:left])
-            yield taken
-            rest, taken, left = view[left:], [], max_bytes
-        taken.append(rest)
-        left -= len(rest)
-    if taken:
-        yield taken
+            if room_bytes:
+                current_slice.append(view[:room_bytes])
+            yield current_slice
+            rest, current_slice, room_bytes = view[room_bytes:], [], max_bytes
+        current_slice.append(rest)
+        room_bytes -= len(rest)
+    if current_slice:
+        yield current_slice

@@ -1,4 +1,9 @@
-"""Serializes a message description by its kio schema. Building kio entities is several times slower."""
+"""Serializes a message description by its kio schema.
+
+A *description* is a message as nested dictionaries (`protocol.entities`), and a *schema* is kio's
+dataclass for one version of a struct. Building instances of those dataclasses is several times
+slower. A `Writer` is a function that appends the wire format of one value to an `Output`.
+"""
 
 import dataclasses
 import datetime
@@ -48,9 +53,10 @@ class Encoded(bytes):
 
 
 class Output:
-    """Coalesces small writes in `tail`, and keeps large ones by reference.
+    """The buffers of a message that is being written.
 
-    With a `bound`, `write` raises its error soon after the output has grown past it.
+    Small writes are coalesced in `tail`, the last buffer, and large ones are kept by reference.
+    With a `bound`, `write` raises the bound's error soon after the output has grown past it.
     """
 
     __slots__ = ("_bound", "_size_bytes", "buffers", "tail")
@@ -62,6 +68,7 @@ class Output:
         self.buffers: list[bytes | bytearray | memoryview] = [self.tail]
 
     def write(self, data: bytes | memoryview | BufferChain) -> None:
+        """Copies small data into `tail`. Other data is added by reference, followed by a new tail."""
         if isinstance(data, BufferChain):
             self.buffers.extend(data.pieces)
         elif len(data) < _REFERENCE_FROM_BYTES and len(self.tail) < _TAIL_BYTES:
@@ -80,16 +87,22 @@ Writer = Callable[[Output, Any], None]
 _Field = tuple[str, Writer, bytes | None]
 """Name, writer and encoded default."""
 _Step = tuple[str, Callable[..., Any], Any]
-"""A field; or, without a name, the packer of consecutive numbers and the getter of their values."""
+"""One step of writing a struct: either a `_Field`, or a run of consecutive numeric fields. A run has
+an empty name, a function that packs the numbers, and one that gets them from the description."""
 
 
 @functools.cache
 def message_writer(schema: type[Any]) -> Writer:  # noqa: C901
-    """The writer of a kio entity type, for descriptions as in `protocol.entities`."""
+    """Returns the function that writes a description as the kio struct `schema`.
+
+    The function skips fields that only other versions have, and writes defaults for missing fields.
+    It raises `KeyError` for a field that no version has, and `TypeError` if a required one is
+    missing.
+    """
     flexible: bool = schema.__flexible__
-    known = {field.name for field in dataclasses.fields(schema)}
+    known_names = {field.name for field in dataclasses.fields(schema)}
     untagged, tagged = _fields(schema)
-    steps, numbers = _steps(schema, untagged)
+    steps, number_defaults = _steps(schema, untagged)
     blank = entities.blank_fields(schema)
     tagged_names = {name for name, _, _ in tagged.values()}
 
@@ -97,14 +110,15 @@ def message_writer(schema: type[Any]) -> Writer:  # noqa: C901
     def write_message(out: Output, values: Mapping[str, Any]) -> None:  # noqa: C901
         if type(values) is entities.Sparse:
             values = blank | values
-        if not known.issuperset(values):
-            for name in values.keys() - known:
+        if not known_names.issuperset(values):
+            for name in values.keys() - known_names:
                 entities.check_known(schema, name)
-                known.add(name)
-        if numbers:
-            values = {**numbers, **values}
+                known_names.add(name)
+        if number_defaults:
+            values = {**number_defaults, **values}
         for name, write, default in steps:
             if not name:
+                # The step is a run of numbers: `default` gets their values, and `write` packs them.
                 try:
                     out.tail += write(*default(values))
                 except KeyError as error:
@@ -118,7 +132,7 @@ def message_writer(schema: type[Any]) -> Writer:  # noqa: C901
         if tagged and not tagged_names.isdisjoint(values):
             _write_tags(out, tagged, values)
         elif flexible:
-            out.tail.append(0)
+            out.tail.append(0)  # The number of tagged fields.
 
     return write_message
 
@@ -134,7 +148,7 @@ def array_encoder(schema: type[Any], path: tuple[str, ...]) -> Callable[[Any], E
     hint = typing.get_type_hints(schema)[path[0]]
     if len(path) > 1:
         return array_encoder(typing.get_args(without_none(hint))[0], path[1:])
-    write = _field(None, hint, compact=schema.__flexible__)
+    write = _field_writer(None, hint, compact=schema.__flexible__)
     return lambda items: Encoded(_encoded(write, items))
 
 
@@ -153,7 +167,7 @@ def joined_array(schema: type[Any], elements: Sequence[bytes]) -> Encoded:
 
 
 def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:
-    """The untagged fields in order, and the tagged ones by ascending tag."""
+    """Returns a struct's untagged fields in order, and its tagged fields by ascending tag."""
     hints = typing.get_type_hints(schema)
     # A request header keeps the older string format in all versions.
     compact = schema.__flexible__ and schema.__name__ != "RequestHeader"
@@ -162,17 +176,20 @@ def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:
     for field in dataclasses.fields(schema):
         hint, kafka_type = hints[field.name], field.metadata.get("kafka_type")
         if "tag" in field.metadata:
-            write = _field(kafka_type, without_none(hint), compact=compact)
-            default = None if field.default is None else _default(field, write)
+            write = _field_writer(kafka_type, without_none(hint), compact=compact)
+            default = None if field.default is None else _encoded_default(field, write)
             tagged[field.metadata["tag"]] = (field.name, write, default)
         else:
-            write = _field(kafka_type, hint, compact=compact)
-            untagged.append((field.name, write, _default(field, write)))
+            write = _field_writer(kafka_type, hint, compact=compact)
+            untagged.append((field.name, write, _encoded_default(field, write)))
     return untagged, dict(sorted(tagged.items()))
 
 
 def _steps(schema: type[Any], untagged: Sequence[_Field]) -> tuple[list[_Step], dict[str, Any]]:
-    """Merges consecutive numbers into one step. Also returns the defaults of those."""
+    """Returns the steps that write the untagged fields, and the defaults of the merged fields.
+
+    Consecutive numeric fields are merged into one step, which packs them in a single call.
+    """
     layouts = {
         field.name: _NUMBER_FORMATS.get(field.metadata.get("kafka_type", ""))
         for field in dataclasses.fields(schema)
@@ -195,6 +212,7 @@ def _steps(schema: type[Any], untagged: Sequence[_Field]) -> tuple[list[_Step], 
 
 
 def _write_tags(out: Output, fields: Mapping[int, _Field], values: Mapping[str, Any]) -> None:
+    """Writes the section of tagged fields, leaving out those that are unset or have their default."""
     present = [
         (tag, data)
         for tag, (name, write, default) in fields.items()
@@ -207,7 +225,11 @@ def _write_tags(out: Output, fields: Mapping[int, _Field], values: Mapping[str, 
         out.write(data)
 
 
-def _default(field: dataclasses.Field[Any], write: Writer) -> bytes | None:
+def _encoded_default(field: dataclasses.Field[Any], write: Writer) -> bytes | None:
+    """Returns the wire format of a field's default, or None if the field has no default.
+
+    `throttle_time` always defaults to 0.
+    """
     value: Any = field.default
     if field.name == "throttle_time":
         value = 0
@@ -226,17 +248,22 @@ def _encoded(write: Writer, value: object) -> bytes:
     return b"".join(out.buffers)
 
 
-def _field(kafka_type: str | None, hint: Any, *, compact: bool) -> Writer:
+def _field_writer(kafka_type: str | None, hint: Any, *, compact: bool) -> Writer:
+    """Returns the writer of a field with the type annotation `hint`.
+
+    `kafka_type` is kio's name of the primitive type, or None for a struct. `compact` selects the
+    varint lengths of flexible versions.
+    """
     inner = without_none(hint)
     nullable = inner is not hint
     if typing.get_origin(inner) is tuple:
-        item = _field(kafka_type, typing.get_args(inner)[0], compact=compact)
+        item = _field_writer(kafka_type, typing.get_args(inner)[0], compact=compact)
         return _array(item, _compact_length if compact else _number(">i"))
     if kafka_type is None:
         return _nullable_struct(message_writer(inner)) if nullable else message_writer(inner)
     if kafka_type in ("string", "bytes", "records"):
         length = _compact_length if compact else _number(">h" if kafka_type == "string" else ">i")
-        return _sized(length, nullable=nullable)
+        return _length_prefixed(length, nullable=nullable)
     if kafka_type in _NUMBER_FORMATS:
         return _number(_NUMBER_FORMATS[kafka_type])
     return _uuid if kafka_type == "uuid" else _time(kafka_type, nullable=nullable)
@@ -252,6 +279,10 @@ def _number(layout: str) -> Writer:
 
 
 def _time(kafka_type: str, *, nullable: bool) -> Writer:
+    """Returns the writer of a duration or timestamp that is given in milliseconds.
+
+    In a nullable field, a value that is None or out of range is written as -1, Kafka's null.
+    """
     write = _number(
         {"timedelta_i32": ">i", "timedelta_i64": ">q", "datetime_i64": ">q"}[kafka_type]
     )
@@ -277,6 +308,10 @@ def _unsigned_varint(out: Output, value: int) -> None:
 
 
 def _compact_length(out: Output, length: int) -> None:
+    """Writes a compact length, which is `length + 1` as an unsigned varint.
+
+    The one-byte and two-byte cases are inlined for speed.
+    """
     length += 1
     if length < 0x80:
         out.tail.append(length)
@@ -286,7 +321,9 @@ def _compact_length(out: Output, length: int) -> None:
         _unsigned_varint(out, length)
 
 
-def _sized(write_length: Writer, *, nullable: bool) -> Writer:
+def _length_prefixed(write_length: Writer, *, nullable: bool) -> Writer:
+    """Returns the writer of a string or of bytes, preceded by the length; null has length -1."""
+
     def write(out: Output, value: Any) -> None:
         if value is None and nullable:
             write_length(out, -1)
@@ -299,6 +336,7 @@ def _sized(write_length: Writer, *, nullable: bool) -> Writer:
 
 
 def _array(write_item: Writer, write_length: Writer) -> Writer:
+    """Returns the writer of an array. It accepts an iterable, None, or an `Encoded` array."""
     null, empty = _encoded(write_length, -1), _encoded(write_length, 0)
 
     def write(out: Output, values: Any) -> None:

@@ -62,7 +62,11 @@ class Limiter:
             self._rates.clear()
 
     def usage(self, user: str, client_id: str) -> Usage | None:
-        """The most specific quota that matches, in Kafka's order; None if the client is unlimited."""
+        """Returns a client's quota with its current rate, or None if the client is unlimited.
+
+        The most specific quota that matches applies, in Kafka's order. If that quota does not name
+        a user, or a client id, its rate is shared among all users, or all client ids.
+        """
         for entity in (
             (user, client_id),
             (user, DEFAULT),
@@ -81,6 +85,10 @@ class Limiter:
         return None
 
     def _rate(self, user: str | None, client_id: str | None) -> ByteRate:
+        """Returns the rate of a user and client id, which is created on first use.
+
+        If there are too many rates, the least recently used one is dropped.
+        """
         # A client id can have 32 kB, so only its hash is kept.
         key = hash((user, client_id))
         if (rate := self._rates.get(key)) is not None:

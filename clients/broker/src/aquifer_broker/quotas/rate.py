@@ -40,7 +40,7 @@ class ByteRate:
         self._total_bytes += size_bytes
 
     def allowance_bytes(self, bytes_per_s: float, now_s: float) -> float:
-        """How much more fits a quota now; negative by the excess."""
+        """Returns how many more bytes fit a quota of `bytes_per_s` now; negative if it is exceeded."""
         self._expire(now_s)
         count, size_s = self._windows.count, self._windows.size_s
         period_s = now_s - self._samples[0].started_s if self._samples else 0.0

@@ -1,4 +1,7 @@
-"""Clients of the source's services, and of the read replica's own metadata service."""
+"""Clients of the source cluster's services, and of the read replica's own metadata service.
+
+The *source* is the cluster whose tiered records the read replica serves.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -43,7 +46,7 @@ class SourceClient:
         ]
 
     async def topics(self, cluster_id: str) -> SourceTopics:
-        """See `ListSourceTopics`."""
+        """Lists the tiered topics of the source cluster, from one snapshot."""
         pages = await self._metadata.list_source_topics.retrying(False)(cluster_id=cluster_id)
         topics = tuple(source_topic_from_pb(topic) for page in pages for topic in page.topics)
         return SourceTopics(pages[0].cluster_id, pages[0].apache_kafka, topics)
@@ -51,20 +54,22 @@ class SourceClient:
     async def ranges(
         self, partitions: Sequence[TopicIdPartition], *, retry: bool = True
     ) -> list[SourceRange]:
-        """See `DescribeSourceRanges`."""
+        """Returns the range of tiered offsets that may be served, for each partition in order."""
         return await self._metadata.source_ranges(partitions, retry=retry)
 
     async def changes(self, cursor: int) -> SourceChanges:
-        """See `ListSourceChanges`."""
+        """Returns the partitions whose tiered range may have changed since `cursor`."""
         return await self._metadata.source_changes(cursor, retry=False)
 
     async def measured_ends(
         self, partitions: Sequence[TopicIdPartition], reported_within_s: float
     ) -> list[tuple[TopicIdPartition, MeasuredEnd]]:
-        """Returns the log ends of at most 2,000 partitions, from Apache Kafka's latest reports and
-        from the leaders of broker nodes.
+        """Returns the source's log end offsets of at most 2,000 partitions.
 
-        The partitions of a service that fails are missing.
+        If the source is Apache Kafka, the ends come from broker reports that its metadata service
+        has received within `reported_within_s`. If it consists of broker nodes, the managers get
+        them from the leaders. Both kinds of service are asked at once, and the partitions of a
+        service that fails are missing from the result.
         """
         asked_s = asyncio.get_running_loop().time()
 
@@ -108,7 +113,7 @@ class SourceClient:
         return ends
 
     async def kafka_log_ends(self, cluster_id: str) -> LogEnds:
-        """Returns the log end offsets that Apache Kafka's brokers last reported."""
+        """Returns each partition's highest log end offset in the last reports of Kafka's brokers."""
         ends: LogEnds = {}
         async with self._metadata.list_kafka_brokers.open() as stream:
             async for broker in stream:
@@ -120,7 +125,9 @@ class SourceClient:
         return ends
 
     async def node_log_ends(self) -> LogEnds:
-        """Returns the log end offsets that the managers last saw. Partitions without a leader are missing.
+        """Returns the log end offsets of the source's broker nodes, as the managers last saw them.
+
+        Partitions without a leader are missing.
 
         Raises:
             AquiferError: No manager responds, so no record can be read either.
@@ -172,7 +179,7 @@ class ReadReplicaClient:
         return response.source_cluster_id
 
     async def bind(self, source_cluster_id: str) -> None:
-        """See `BindReadReplica`."""
+        """Dedicates an unused database to a read replica of the given cluster."""
         await self._metadata.bind_read_replica(source_cluster_id=source_cluster_id)
 
     async def alter(
@@ -183,18 +190,22 @@ class ReadReplicaClient:
         topics: Iterable[SourceTopic] = (),
         floors: Iterable[EpochFloor] = (),
     ) -> int:
-        """See `AlterReplicaTopics`; returns the cluster version."""
+        """Changes the read replica's topics, and returns the resulting cluster metadata version.
+
+        `removed` are deleted, and `topics` are added or extended. `floors` raise the leader epochs
+        of partitions to at least the given values.
+        """
         response = await self._metadata.alter_replica_topics.within(_ALTER_DEADLINE_S)(
             broker_epoch=broker_epoch,
             removed_topic_ids=map(str, removed),
             topics=map(source_topic_to_pb, topics),
             floors=[
-                pb.EpochFloor(topic_id=str(topic_id), partition=number, leader_epoch=epoch)
-                for topic_id, number, epoch in floors
+                pb.EpochFloor(topic_id=str(topic_id), partition=partition, leader_epoch=epoch)
+                for topic_id, partition, epoch in floors
             ],
         )
         return response.version
 
     async def report(self, report: pb.ReadReplicaReport) -> None:
-        """See `ReportReadReplica`."""
+        """Replaces the stored report of how far the read replica lags behind its source."""
         await self._metadata.report_read_replica(report=report)

@@ -1,4 +1,9 @@
-"""Tells a lost segment from an outage, and remembers the partitions whose tiered end is lost."""
+"""Tells a lost segment from an outage, and remembers a read replica's damaged partitions.
+
+To serve a partition, a read replica *loads* the leader epochs and open transactions at the end of
+the source's tiered records. The partition is *damaged* if a segment that this load needs is lost.
+An *extent* is the source's range of tiered offsets.
+"""
 
 import time
 from collections.abc import Callable, Iterator
@@ -92,18 +97,20 @@ class DamagedPartitions:
         return damage if is_recent else None
 
     def due(self, is_served: Callable[[TopicIdPartition], bool]) -> list[TopicIdPartition]:
-        """Forgets the partitions that are not served here, and returns those to load now. Call it once a second.
+        """Returns the damaged partitions to load again now. Call it once a second.
 
-        Those are the few that have waited longest, or all after one has healed, since losses often have one cause.
+        A partition is due `_RETRY_S` after its last load, but only the few that have waited longest
+        are returned. That cap does not apply to partitions last loaded before another one healed,
+        since losses often have one cause. Partitions for which `is_served` is false are forgotten.
         """
         self._damage = {tip: damage for tip, damage in self._damage.items() if is_served(tip)}
-        until_s = self._now_s() - _RETRY_S
+        retry_before_s = self._now_s() - _RETRY_S
         waiting = sorted(self._damage.items(), key=lambda item: item[1].tried_s)
         return [
             tip
-            for number, (tip, damage) in enumerate(waiting)
-            if damage.tried_s <= until_s
-            and (number < _RETRIES_PER_S or damage.tried_s < self._healed_s)
+            for rank, (tip, damage) in enumerate(waiting)
+            if damage.tried_s <= retry_before_s
+            and (rank < _RETRIES_PER_S or damage.tried_s < self._healed_s)
         ]
 
     def findings(self) -> Iterator[Finding]:

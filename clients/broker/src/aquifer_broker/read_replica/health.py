@@ -19,10 +19,11 @@ _MAX_PARTITIONS: Final = 20
 
 
 class ReadHealth:
-    """What keeps this broker from reading. The owner enters `loop`.
+    """Tracks the problems that keep this broker from reading its source. The owner enters `loop`.
 
-    A finding of the probe counts once two runs in a row have it, because a restart or a deletion at
-    the source can fail one.
+    The *probe* periodically tries to read the source. A finding of the probe is *suspected* after
+    one run, and *confirmed* once two runs in a row have it, because a restart or a deletion at the
+    source can fail one run. Only confirmed findings are reported.
     """
 
     def __init__(
@@ -44,20 +45,25 @@ class ReadHealth:
         self.loop = SupervisedLoop("source probe", self.check, interval_s=_INTERVAL_S)
 
     async def check(self) -> None:
-        """Runs the probe once."""
+        """Runs the probe once, logs newly confirmed findings, and updates the gauge."""
         found = await self._probe()
         confirmed = [finding for finding in found if _key(finding) in self._suspected]
-        known = set(map(_key, self._confirmed))
+        already_confirmed = set(map(_key, self._confirmed))
         for finding in confirmed:
-            if _key(finding) not in known:
+            if _key(finding) not in already_confirmed:
                 logger.warning("source_not_readable", finding=finding.text)
         self._suspected, self._confirmed = set(map(_key, found)), confirmed
         self._gauge.record(self.current())
+        # This wakes the callers of `findings` that are waiting now, but no later ones.
         self._checked.set()
         self._checked.clear()
 
     async def findings(self) -> list[Finding]:
-        """Returns the findings. If the probe has any, it first gets 2 s to notice a repair."""
+        """Returns the findings for `aquifer status`, with an outage first if there is one.
+
+        If there are confirmed findings and no outage, the probe is run again and gets up to 2 s to
+        notice a repair. Findings beyond `_MAX_PARTITIONS` are replaced by one that counts them.
+        """
         outage = await self._outage() if self._outage else None
         if self._confirmed and outage is None:
             self.loop.wake()
@@ -75,7 +81,7 @@ class ReadHealth:
         return found
 
     def current(self) -> list[Finding]:
-        """Returns all findings, first the reason for which nothing can be read."""
+        """Returns all known findings without duplicates, those of an unavailable source first."""
         found: dict[tuple[str, str], Finding] = {}
         outages = (
             finding for finding in self._confirmed if finding.code == FindingCode.SOURCE_UNAVAILABLE

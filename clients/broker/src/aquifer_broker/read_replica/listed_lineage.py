@@ -9,37 +9,41 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 def listed_lineage(
     segments: Sequence[RemoteLogSegmentMetadata], last_epoch: int, end_offset: int
 ) -> tuple[list[LeaderEpochEntry], bool]:
-    """Returns the epochs that lead to `last_epoch`, oldest first, and whether they are all of them.
+    """Returns the leader epochs up to `last_epoch`, oldest first, and whether that list is complete.
 
-    They are not if an epoch begins with a segment, and an unclean election has left several epochs
-    with the offset before it.
+    The list is built backwards from `last_epoch`. An epoch's predecessor is the epoch before it in
+    the same segment, or else the older epoch that reaches closest to its start. The list is
+    incomplete if several epochs qualify, which an unclean election can cause. `end_offset` is the
+    exclusive end of the tiered records.
     """
-    first: dict[int, int] = {}
-    last: dict[int, int] = {}
-    previous: dict[int, int] = {}
+    first_offsets: dict[int, int] = {}
+    last_offsets: dict[int, int] = {}
+    predecessors: dict[int, int] = {}
     for segment in segments:
         ranges = segment.epoch_ranges()
-        previous.update(zip(list(ranges)[1:], ranges, strict=False))
+        predecessors.update(zip(list(ranges)[1:], ranges, strict=False))
         for epoch, (start, end) in ranges.items():
-            first[epoch] = min(start, first.get(epoch, start))
-            last[epoch] = max(end, last.get(epoch, end))
-    if last_epoch not in first:
-        # It began somewhere in the lost offsets.
-        reached = max((end for epoch, end in last.items() if epoch < last_epoch), default=-1)
-        first[last_epoch] = min(reached + 1, end_offset - 1)
-    lineage = [LeaderEpochEntry(last_epoch, first[last_epoch])]
+            first_offsets[epoch] = min(start, first_offsets.get(epoch, start))
+            last_offsets[epoch] = max(end, last_offsets.get(epoch, end))
+    if last_epoch not in first_offsets:
+        # No listed segment has the last epoch, so it began somewhere in the lost offsets.
+        reached = max(
+            (end for epoch, end in last_offsets.items() if epoch < last_epoch), default=-1
+        )
+        first_offsets[last_epoch] = min(reached + 1, end_offset - 1)
+    lineage = [LeaderEpochEntry(last_epoch, first_offsets[last_epoch])]
     while True:
         epoch, start = lineage[0].epoch, lineage[0].start_offset
-        if (known := previous.get(epoch)) is not None:
+        if (known := predecessors.get(epoch)) is not None:
             candidates = [known]
         else:
             reach = {
                 older: min(end, start - 1)
-                for older, end in last.items()
-                if older < epoch and first[older] < start
+                for older, end in last_offsets.items()
+                if older < epoch and first_offsets[older] < start
             }
             furthest = max(reach.values(), default=-1)
             candidates = [older for older, end in reach.items() if end == furthest]
         if len(candidates) != 1:
             return lineage, not candidates
-        lineage.insert(0, LeaderEpochEntry(candidates[0], first[candidates[0]]))
+        lineage.insert(0, LeaderEpochEntry(candidates[0], first_offsets[candidates[0]]))

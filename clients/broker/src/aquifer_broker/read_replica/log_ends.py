@@ -16,7 +16,12 @@ _MAX_REPORT_AGE_S: Final = 10.0
 
 
 class SourceLogEnds:
-    """Asks the source until each doubt is settled, and not at all while there is none. The owner enters `loop`."""
+    """Polls the source's log end offsets for the partitions that are in doubt.
+
+    A partition is *in doubt* while a consumer waits beyond its tiered records, and the last
+    measured log end cannot tell whether the consumer's offset is valid. The source is not asked
+    while no partition is in doubt. The owner enters `loop`.
+    """
 
     def __init__(self, source: SourceClient) -> None:
         self._source = source
@@ -25,21 +30,23 @@ class SourceLogEnds:
         self.loop = SupervisedLoop("source log ends", self._measure, interval_s=_POLL_S)
 
     def watch(self, hosted: ReadOnlyPartition) -> None:
-        """Takes the doubts of a partition from now on."""
+        """Lets a partition ask for a new measurement whenever it is in doubt."""
         hosted.source.on_doubt = partial(
             self._doubted.__setitem__, hosted.topic_id_partition, hosted
         )
 
     async def _measure(self) -> None:
+        """Fetches the log ends of the partitions that are still in doubt, and hands them over."""
         for tip, hosted in tuple(self._doubted.items()):
             if not (hosted.is_leader and hosted.source.needs_end):
                 del self._doubted[tip]
-        before_s, self._asked_s = self._asked_s, time.monotonic()
+        previous_poll_s, self._asked_s = self._asked_s, time.monotonic()
         wanted = list(self._doubted)
         for start in range(0, len(wanted), SOURCE_RANGES.most):
-            # The overlap covers a report that was being committed during the last call.
-            within_s = min(time.monotonic() - before_s + _POLL_S, _MAX_REPORT_AGE_S)
-            some = wanted[start : start + SOURCE_RANGES.most]
-            for tip, end in await self._source.measured_ends(some, within_s):
+            # Reports since the previous poll are wanted. The extra `_POLL_S` covers a report that
+            # was being committed during that poll.
+            within_s = min(time.monotonic() - previous_poll_s + _POLL_S, _MAX_REPORT_AGE_S)
+            batch = wanted[start : start + SOURCE_RANGES.most]
+            for tip, end in await self._source.measured_ends(batch, within_s):
                 self._doubted[tip].source.measured(end)
                 self._doubted[tip].refresh()

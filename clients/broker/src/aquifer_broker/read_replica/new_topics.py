@@ -41,17 +41,20 @@ class NewTopics:
         )
 
     async def wait_for(self, names: Collection[str]) -> None:
-        """Waits until the view has those of the topics that the source has.
+        """Waits until each named topic that exists at the source is in this broker's cluster view.
 
-        It gives up after 5 s, or if the source fails.
+        It gives up after 5 s, or if the source fails. Topics that are still missing are remembered,
+        so that later calls do not wait for them.
         """
-        served = [name for name in names if self._pattern.fullmatch(name)]
-        if unasked := [name for name in served if name not in self._missing]:
+        matching = [name for name in names if self._pattern.fullmatch(name)]
+        if unasked := [name for name in matching if name not in self._missing]:
             with suppress(AquiferError, TimeoutError):
                 async with asyncio.timeout(_WAIT_S):
-                    coming = await self._lookups.answer(unasked)
-                    await self._view.wait_until(lambda: all(map(self._view.topic, coming)), _WAIT_S)
-        self._missing.update((name, None) for name in served if self._view.topic(name) is None)
+                    at_source = await self._lookups.answer(unasked)
+                    await self._view.wait_until(
+                        lambda: all(map(self._view.topic, at_source)), _WAIT_S
+                    )
+        self._missing.update((name, None) for name in matching if self._view.topic(name) is None)
 
     async def _existing(self, requests: Sequence[Sequence[str]]) -> list[list[str]]:
         now_s = asyncio.get_running_loop().time

@@ -49,12 +49,13 @@ class _UnusableError(Exception):
 
 
 class SourceProbe:
-    """Reads the newest segment of up to three partitions.
+    """Reads the newest segment of a sample of up to three partitions.
 
-    It keeps to them, so the source answers from its caches.
+    The sample stays the same between runs, so that the source answers from its caches. An *extent*
+    is a partition's range of tiered offsets at the source.
 
-    `partitions` lists the replica's, and `is_known` tests for one of them. `check_storage` raises
-    unless a storage service is ready.
+    `partitions` lists the read replica's partitions, and `is_known` tells whether a partition is
+    one of them. `check_storage` raises unless a storage service is ready.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class SourceProbe:
         self._unsearched: deque[TopicIdPartition] = deque()
 
     async def run(self) -> list[Finding]:
-        """Returns why nothing can be read, or else the lost segments that it has met."""
+        """Returns one finding if the source is unreadable, or else one for each lost segment met."""
         try:
             return await self._read_sample()
         except _UnusableError as error:
@@ -90,21 +91,29 @@ class SourceProbe:
             return [FindingCode.SOURCE_UNAVAILABLE.found(self._broker, cause, remedy)]
 
     async def _read_sample(self) -> list[Finding]:
+        """Reads the newest segment of each sampled partition, and returns a finding for each lost one.
+
+        Until some segment has been read, a loss also makes it try the partition's oldest segment,
+        to tell a single loss from an unreadable source.
+
+        Raises:
+            _UnusableError: A service of the source fails, or every segment that was tried is lost.
+        """
         losses: list[tuple[TopicIdPartition, int, AquiferError]] = []
         has_read = False
-        for tip, extent in await self._sampled():
-            if (newest := await self._planned(tip, extent)) is None:
+        for tip, extent in await self._refresh_sample():
+            if (newest := await self._newest_segment(tip, extent)) is None:
                 continue
             if (loss := await self._loss_of(newest)) is not None:
                 # The manager's caches may have named a segment that was deleted or replaced.
-                if (newest := await self._planned(tip, extent, fresh=True)) is None:
+                if (newest := await self._newest_segment(tip, extent, fresh=True)) is None:
                     continue
                 loss = await self._loss_of(newest)
             if loss is None:
                 has_read = True
                 continue
             losses.append((tip, max(newest.start_offset, extent.start_offset), loss))
-            if not has_read and (oldest := await self._oldest(tip)) is not None:
+            if not has_read and (oldest := await self._oldest_segment(tip)) is not None:
                 has_read = await self._loss_of(oldest) is None
         # Cached segments stay readable while the store is not.
         with _asking(_STORAGE):
@@ -122,8 +131,11 @@ class SourceProbe:
             )
         return [unreadable(tip, offset, error.message) for tip, offset, error in losses]
 
-    async def _sampled(self) -> list[tuple[TopicIdPartition, SourceRange]]:
-        """Returns the sample with its ranges. While it is short, each call searches some more partitions.
+    async def _refresh_sample(self) -> list[tuple[TopicIdPartition, SourceRange]]:
+        """Returns the sampled partitions with their extents, and keeps those that have tiered records.
+
+        While the sample is too small, each call searches up to `_SEARCHED_PARTITIONS` more
+        partitions.
 
         Raises:
             _UnusableError: It has found records only in partitions that the source cannot describe.
@@ -151,10 +163,13 @@ class SourceProbe:
         self._sample = [tip for tip, _ in sample]
         return sample
 
-    async def _planned(
+    async def _newest_segment(
         self, tip: TopicIdPartition, extent: SourceRange, *, fresh: bool = False
     ) -> RemoteLogSegmentMetadata | None:
-        """Asks the manager for the newest segment; None if it has just been deleted, or the manager is busy."""
+        """Asks the manager which segment has the last tiered offset. `fresh` bypasses its caches.
+
+        Returns None if the segment has just been deleted, or the manager is busy.
+        """
         offset = extent.end_offset - 1
         request = RemoteFetch(
             topic_id_partition=tip,
@@ -172,7 +187,7 @@ class SourceProbe:
             except OffsetOutOfRangeError, QuotaExceededError:
                 return None
 
-    async def _oldest(self, tip: TopicIdPartition) -> RemoteLogSegmentMetadata | None:
+    async def _oldest_segment(self, tip: TopicIdPartition) -> RemoteLogSegmentMetadata | None:
         with _asking(_METADATA):
             async with (
                 asyncio.timeout(_DEADLINE_S),
@@ -184,14 +199,18 @@ class SourceProbe:
         return None
 
     async def _loss_of(self, segment: RemoteLogSegmentMetadata) -> AquiferError | None:
-        """Has storage decode a segment's last chunk. No batch fits in one byte, so nothing is sent."""
+        """Test-reads a segment, and returns the error if it is lost, or else None.
+
+        Storage decodes the segment's last chunk. No batch fits in the limit of one byte, so no
+        records are sent. Any other failure than a loss or a quota raises `_UnusableError`.
+        """
         records = self._storage.fetch_records(segment, segment.end_offset, 1, min_one_batch=False)
         with _asking(_STORAGE):
             try:
                 async with asyncio.timeout(_DEADLINE_S), closing(records):
                     await anext(records, None)
             except QuotaExceededError:
-                pass  # It is serving other reads.
+                pass  # Storage is busy serving other reads.
             except AquiferError as error:
                 if not is_loss(error):
                     raise
@@ -207,7 +226,7 @@ def _has_records(extent: SourceRange) -> bool:
 
 @contextmanager
 def _asking(service: _Service) -> Iterator[None]:
-    """Turns the failure of a call into its cause and remedy."""
+    """Turns a failed call to a service of the source into an `_UnusableError` with a remedy."""
     name = f"the source's {service.name}"
     try:
         yield

@@ -26,11 +26,12 @@ async def store_outage(broker: str, channels: Sequence[Channel]) -> Finding | No
 
 
 async def _cause(channel: Channel) -> str | None:
+    """Returns why one storage service cannot serve reads, or None if it shows no outage."""
     try:
         health = HealthClient(channel, deadline_s=_DEADLINE_S)
         trouble = await health.dependency_trouble(OBJECT_STORE)
     except DeadlineExceededError:
         return "the source's storage service does not answer"
     except AquiferError:
-        return None  # It may be restarting. The probe decides.
+        return None  # The service may be restarting, so `SourceProbe` decides.
     return None if trouble is None else f"the source's object store is unavailable: it {trouble}"
