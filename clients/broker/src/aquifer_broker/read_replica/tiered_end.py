@@ -1,4 +1,9 @@
-"""Reads the lineage and the open transactions at the end of a source's tiered records."""
+"""Reads the lineage and the open transactions at the end of a source's tiered records.
+
+That state is the *tiered end*. The lineage comes from a segment's leader epoch checkpoint, and the
+last stable offset from its producer snapshot. An *extent* is a partition's range of tiered offsets
+at the source, with an exclusive end.
+"""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -21,12 +26,13 @@ _TRIED_IN_A_ROW: Final = 32
 
 
 class TieredEnds:
-    """Reads the state at a partition's tiered end. That usually costs one lookup, and two indexes of the last segment.
+    """Reads the state at a partition's tiered end.
 
-    If those are lost, the state comes from the metadata and the indexes of earlier segments.
+    That usually costs one lookup, and two indexes of the last segment. If those indexes are lost,
+    the state comes from the metadata and the indexes of earlier segments.
 
     Attributes:
-        damaged: The partitions for which that was needed.
+        damaged: The partitions in which a lost segment was met.
     """
 
     def __init__(
@@ -40,9 +46,12 @@ class TieredEnds:
         self.damaged = damaged or DamagedPartitions()
 
     async def read(self, tip: TopicIdPartition, extent: SourceRange) -> TieredEnd:
-        """Returns the tiered end.
+        """Returns a partition's tiered end, and records in `damaged` whether a segment was lost.
 
-        Raises `AquiferError` if a service is unavailable, or too much is lost to serve anything.
+        For a damaged partition, a recent result is reused.
+
+        Raises:
+            AquiferError: A service is unavailable, or too much is lost to serve anything.
         """
         damage = self.damaged.recent(tip, extent)
         if damage is None:
@@ -54,7 +63,8 @@ class TieredEnds:
                 return end
             offset, cause = load.loss
             is_accepted = any(gap.accepted and offset in gap.offsets for gap in extent.gaps)
-            # Metadata also lacks a segment that was deleted after the range was read.
+            # Metadata also lacks a segment that was deleted after the range was read, so an
+            # unlisted segment is reported only if the previous load found damage too.
             is_certain = not load.is_unlisted or tip in self.damaged
             is_reported = is_certain and not is_accepted
             damage = Damage(
@@ -90,28 +100,34 @@ class _Load:
         self.is_unlisted = False
 
     async def run(self) -> TieredEnd | None:
-        """Returns the tiered end; None if a loss leaves the lineage or all transactions unknown."""
+        """Returns the tiered end, or None if a loss leaves the lineage or the stable offset unknown.
+
+        Both come from the last segment if possible, and otherwise from earlier segments.
+        """
         extent = self._extent
         start, end = extent.start_offset, extent.end_offset
-        following = [LeaderEpochEntry(extent.next_epoch, end)] if extent.next_epoch >= 0 else []
+        next_epoch_entries = (
+            [LeaderEpochEntry(extent.next_epoch, end)] if extent.next_epoch >= 0 else []
+        )
         if end <= start:
-            return TieredEnd(end, end, following)
-        last = await self._metadata.remote_log_segment_metadata(
+            return TieredEnd(end, end, next_epoch_entries)
+        last_segment = await self._metadata.remote_log_segment_metadata(
             self._tip, extent.last_epoch, end - 1
         )
         epochs = stable_offset = None
-        if last is None:
+        if last_segment is None:
             self.loss, self.is_unlisted = (end - 1, "the source has no segment with it"), True
-        elif last.end_offset + 1 == end:
+        elif last_segment.end_offset + 1 == end:
             epochs, stable_offset = await asyncio.gather(
-                self._stored_lineage(last), self._stable_offset(last)
+                self._stored_lineage(last_segment), self._stable_offset(last_segment)
             )
         else:
-            epochs = await self._stored_lineage(last)
+            # The segment reaches past the extent, so its snapshot does not describe the end.
+            epochs = await self._stored_lineage(last_segment)
         if epochs is None and (epochs := await self._derived_lineage()) is None:
             return None
-        tiered = (entry for entry in epochs if entry.start_offset < end)
-        lineage = LeaderEpochCache([*tiered, *following])
+        tiered_epochs = (entry for entry in epochs if entry.start_offset < end)
+        lineage = LeaderEpochCache([*tiered_epochs, *next_epoch_entries])
         if stable_offset is None:
             stable_offset = await self._earlier_stable_offset(lineage)
         return None if stable_offset is None else TieredEnd(end, stable_offset, lineage.entries)
@@ -124,6 +140,7 @@ class _Load:
     async def _stored_lineage(
         self, segment: RemoteLogSegmentMetadata
     ) -> Sequence[LeaderEpochEntry] | None:
+        """Returns the lineage that is stored with a segment, or None if the segment is lost."""
         try:
             return await remote_part.fetch_lineage(
                 self._metadata, self._storage, segment, self._extent.start_offset
@@ -133,12 +150,17 @@ class _Load:
             return None
 
     async def _derived_lineage(self) -> Sequence[LeaderEpochEntry] | None:
+        """Reconstructs the lineage from the metadata of all segments, or returns None if it cannot.
+
+        If the metadata leaves the oldest epochs ambiguous, they are taken from a readable
+        checkpoint.
+        """
         extent, segments = self._extent, await self._segments()
         lineage, is_whole = listed_lineage(segments, extent.last_epoch, extent.end_offset)
         oldest = lineage[0]
         if is_whole or oldest.start_offset <= extent.start_offset:
             return lineage
-        # Any segment of that epoch or a later one has a checkpoint that says what came before.
+        # Any segment with one of the known epochs has a checkpoint that says what came before.
         epochs = {entry.epoch for entry in lineage}
         witnesses = [segment for segment in segments if epochs & set(segment.segment_leader_epochs)]
         for segment in _spread(witnesses):
@@ -147,8 +169,10 @@ class _Load:
         return None
 
     async def _earlier_stable_offset(self, lineage: LeaderEpochCache) -> int | None:
-        """Returns the lower bound that the newest readable snapshot gives; None if segments are
-        lost and none is readable.
+        """Returns a lower bound of the last stable offset, from the snapshots of earlier segments.
+
+        The newest readable snapshot is used. If none is readable, the result is the extent's start,
+        or None if segments are lost and no accepted gap covers the whole extent.
         """
         start, end = self._extent.start_offset, self._extent.end_offset
         earlier = [
@@ -178,15 +202,16 @@ class _Load:
             transactions = open_transactions(snapshot or b"")
         except CorruptIndexError:
             return None
-        # Before a loss, an outcome in the snapshot stands in for the marker; `SegmentOutcomes`
-        # hides the aborted records.
+        # If a later segment is lost, a transaction whose outcome the snapshot records counts as
+        # ended, because that outcome stands in for its marker. `SegmentOutcomes` hides the aborted
+        # records.
         is_before_loss = self.loss is not None and segment.end_offset < self.loss[0]
-        begun = (
+        open_first_offsets = (
             first_offset
             for _, _, first_offset, committed in transactions
             if committed is None or not is_before_loss
         )
-        return min(begun, default=segment.end_offset + 1)
+        return min(open_first_offsets, default=segment.end_offset + 1)
 
     def _note_loss(self, segment: RemoteLogSegmentMetadata, error: AquiferError) -> None:
         """Records a segment's loss. Any other error, such as an outage, is raised."""
@@ -205,12 +230,12 @@ def _ends_in(segment: RemoteLogSegmentMetadata, lineage: LeaderEpochCache) -> bo
 
 
 def _spread(segments: Sequence[RemoteLogSegmentMetadata]) -> Iterator[RemoteLogSegmentMetadata]:
-    """Yields the first segments, then ever fewer, and the last one.
+    """Yields the first segments one by one, then others at growing intervals, and the last one.
 
     A partition that is lost as a whole thus costs few requests.
     """
-    number = 0
-    while number < len(segments) - 1:
-        yield segments[number]
-        number += 1 if number < _TRIED_IN_A_ROW else number // 4
+    index = 0
+    while index < len(segments) - 1:
+        yield segments[index]
+        index += 1 if index < _TRIED_IN_A_ROW else index // 4
     yield from segments[-1:]

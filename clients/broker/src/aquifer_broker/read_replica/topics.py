@@ -28,7 +28,11 @@ _VIEW_WAIT_S: Final = 10.0
 class SourceTopicsFollower:
     """Creates, grows, protects and removes topics to match the source's. The owner enters both loops.
 
-    Only the broker that registered last acts, so that a rolling change of the pattern takes effect once.
+    Only the broker that registered last is *in charge* and acts, so that a rolling change of the
+    topic pattern takes effect once. `own` is the read replica's own metadata service.
+
+    `_is_kafka` tells whether the source is Apache Kafka, and is None until its topics have been
+    listed. `_failure` is the error of the last attempt to match the topics.
     """
 
     def __init__(
@@ -52,7 +56,7 @@ class SourceTopicsFollower:
             "source topics", self.follow, interval_s=POLL_S, backoff_max_s=2 * POLL_S
         )
         self.reports = SupervisedLoop(
-            "replica lag", self._measure, interval_s=_REPORT_S, backoff_max_s=2 * POLL_S
+            "replica lag", self._report_lag, interval_s=_REPORT_S, backoff_max_s=2 * POLL_S
         )
 
     @property
@@ -61,23 +65,31 @@ class SourceTopicsFollower:
         return self._view.broker_epoch == max(epochs, default=None)
 
     async def follow(self) -> None:
-        """Matches the topics to the source's once. While the source cannot list its topics, none is removed."""
+        """Matches the topics to the source's once, if this broker is in charge.
+
+        While the source cannot list its topics, none is removed. A new lag report is triggered when
+        topics have changed, or when this call starts or stops failing.
+        """
         if not self._is_in_charge:
             self._is_kafka = self._failure = None
             return
-        was_known = self._is_kafka is not None and self._failure is None
+        was_succeeding = self._is_kafka is not None and self._failure is None
         try:
             is_changed = await self._apply_topics()
         except AquiferError as error:
             self._failure = error
-            if was_known:
+            if was_succeeding:
                 self.reports.wake()
             raise
         self._failure = None
-        if is_changed or not was_known:
+        if is_changed or not was_succeeding:
             self.reports.wake()
 
     async def _apply_topics(self) -> bool:
+        """Removes, adds and updates topics to match the source's, and returns whether any changed.
+
+        After a change, it waits up to `_VIEW_WAIT_S` for this broker's cluster view to show it.
+        """
         view = self._view
         listed = await self._source.topics(self._cluster_id)
         self._is_kafka = listed.is_apache_kafka
@@ -87,45 +99,54 @@ class SourceTopicsFollower:
         absent = [topic for topic in view.topics.values() if topic.topic_id not in wanted]
         unreported = await self._unreported(absent, listed)
         removed = [topic.topic_id for topic in absent if topic.topic_id not in unreported]
-        grown = [
+        new_or_changed = [
             topic
             for topic in wanted.values()
             if (known := view.topic_by_id(topic.topic_id)) is None
             or len(known.partitions) < topic.partitions
             or is_news(protection_of(known.configs), topic.is_protected)
         ]
-        if not (removed or grown):
+        if not (removed or new_or_changed):
             return False
         version = await self._own.alter(view.broker_epoch, removed=removed)
-        for some in _in_steps(grown):
-            version = await self._own.alter(view.broker_epoch, topics=some)
-        logger.info("source_topics_followed", removed=len(removed), added_or_grown=len(grown))
+        for batch in _in_batches(new_or_changed):
+            version = await self._own.alter(view.broker_epoch, topics=batch)
+        logger.info(
+            "source_topics_followed", removed=len(removed), added_or_grown=len(new_or_changed)
+        )
         await view.wait_until(lambda: view.version >= version, _VIEW_WAIT_S)
         return True
 
     async def _unreported(
         self, absent: Sequence[TopicInfo], listed: SourceTopics
     ) -> set[KafkaUuid]:
-        """Returns the unlisted topics that have tiered records, but that no leader has reported to
-        the source's database.
+        """Returns the ids of the topics that must be kept although the source does not list them.
 
-        That is so after a rebuild, until Kafka's brokers report again. The database keeps the last
-        report of a deleted topic.
+        These are the topics in `absent` that have tiered records, but that no leader has reported
+        to the source's database. That happens after a rebuild, until Kafka's brokers report again.
+        A deleted topic differs, because the database keeps its last report.
         """
         if not (absent and listed.is_apache_kafka):
             return set()
-        taken = {topic.name for topic in listed.topics}
+        listed_names = {topic.name for topic in listed.topics}
         tips = [
             topic.id_of(info.partition)
             for topic in absent
-            if topic.name not in taken and self._pattern.fullmatch(topic.name)
+            if topic.name not in listed_names and self._pattern.fullmatch(topic.name)
             for info in topic.partitions
         ]
         ranges = list(zip(tips, await self._source.ranges(tips), strict=True))
-        stored = {tip.topic_id for tip, tiered in ranges if tiered.start_offset < tiered.end_offset}
-        return stored - {tip.topic_id for tip, tiered in ranges if tiered.is_known}
+        with_records = {
+            tip.topic_id for tip, tiered in ranges if tiered.start_offset < tiered.end_offset
+        }
+        return with_records - {tip.topic_id for tip, tiered in ranges if tiered.is_known}
 
-    async def _measure(self) -> None:
+    async def _report_lag(self) -> None:
+        """Measures the lag behind the source, and reports it to the replica's metadata service.
+
+        If the source fails, the previous figures are reported with the error, which is then raised.
+        Nothing is reported before the first attempt to match the topics.
+        """
         if not self._is_in_charge or (self._is_kafka is None and self._failure is None):
             return
         failure = self._failure
@@ -140,6 +161,11 @@ class SourceTopicsFollower:
             raise failure
 
     async def _lags(self) -> pb.ReadReplicaReport:
+        """Returns how far the tiered records trail the source's log ends, in total and by topic.
+
+        Only the topics that lag most are listed. `tiered_until_ms` is the lowest timestamp of the
+        newest tiered record among the partitions that are or may be behind, or -1 if there is none.
+        """
         # The managers are asked in any case, because every read needs one.
         ends: LogEnds = await self._source.node_log_ends()
         if self._is_kafka:
@@ -148,30 +174,35 @@ class SourceTopicsFollower:
         total = pb.ReplicaLag(tiered_until_ms=-1)
         topics = {name: pb.ReplicaLag(topic=name, tiered_until_ms=-1) for name in self._view.topics}
         for tip, tiered in zip(tips, await self._source.ranges(tips), strict=True):
-            end = ends.get((str(tip.topic_id), tip.partition))
+            log_end = ends.get((str(tip.topic_id), tip.partition))
             for lag in (total, topics[tip.topic]):
                 lag.partitions += 1
-                lag.unknown_partitions += end is None
-                lag.offsets_behind += max(0, (end or 0) - tiered.end_offset)
-                if (end is None or end > tiered.end_offset) and tiered.max_timestamp_ms >= 0:
+                lag.unknown_partitions += log_end is None
+                lag.offsets_behind += max(0, (log_end or 0) - tiered.end_offset)
+                if (
+                    log_end is None or log_end > tiered.end_offset
+                ) and tiered.max_timestamp_ms >= 0:
                     is_first = lag.tiered_until_ms < 0
                     if is_first or tiered.max_timestamp_ms < lag.tiered_until_ms:
                         lag.tiered_until_ms = tiered.max_timestamp_ms
-        furthest = sorted(topics.values(), key=lambda lag: (-lag.offsets_behind, lag.topic))
+        by_lag = sorted(topics.values(), key=lambda lag: (-lag.offsets_behind, lag.topic))
         return pb.ReadReplicaReport(
-            total=total, topics=furthest[:_REPORTED_TOPICS], pattern=self._pattern.pattern
+            total=total, topics=by_lag[:_REPORTED_TOPICS], pattern=self._pattern.pattern
         )
 
 
-def _in_steps(topics: Sequence[SourceTopic]) -> Iterator[list[SourceTopic]]:
-    """Splits topics into batches, to keep each database transaction short, since leases wait for it."""
-    step: list[SourceTopic] = []
-    count = 0
+def _in_batches(topics: Sequence[SourceTopic]) -> Iterator[list[SourceTopic]]:
+    """Splits topics into batches of about `_PARTITIONS_PER_CALL` partitions.
+
+    That keeps each database transaction short, which matters because leases wait for it.
+    """
+    batch: list[SourceTopic] = []
+    partition_count = 0
     for topic in topics:
-        if step and count + topic.partitions > _PARTITIONS_PER_CALL:
-            yield step
-            step, count = [], 0
-        step.append(topic)
-        count += topic.partitions
-    if step:
-        yield step
+        if batch and partition_count + topic.partitions > _PARTITIONS_PER_CALL:
+            yield batch
+            batch, partition_count = [], 0
+        batch.append(topic)
+        partition_count += topic.partitions
+    if batch:
+        yield batch

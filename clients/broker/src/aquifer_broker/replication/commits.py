@@ -28,7 +28,10 @@ class PendingCommits:
         leader_epoch: int,
         on_outcome: Callable[[ErrorCode], None],
     ) -> None:
-        """Tracks an append that was made in `leader_epoch`."""
+        """Tracks an append that ends at `last_offset` and was made in `leader_epoch`.
+
+        `on_outcome` is called once, with the error code to give to the producer.
+        """
 
         def complete(outcome: ErrorCode) -> None:
             del self._pending[complete]

@@ -83,7 +83,11 @@ class Departure:
         return self.intent.value
 
     async def wait(self, skip_grace: asyncio.Event) -> None:
-        """Returns when the ISRs can spare this broker, no other keeps running, time is up, or `skip_grace` is set."""
+        """Waits until this broker may shut down.
+
+        That is when its ISRs can spare it, no other broker keeps running, `max_wait_ms` has passed,
+        or `skip_grace` is set. Brokers that do not answer count as stopped only after `_SILENCE_S`.
+        """
         self.intent = Intent.LEAVING
         if (
             not self._settings.max_wait_ms
@@ -91,27 +95,29 @@ class Departure:
             or not self._endangered(staying=())
         ):
             return
-        last_company_s = time.monotonic()
-        deadline_s = last_company_s + self._settings.max_wait_ms / 1000
-        is_announced = False
+        saw_running_broker_s = time.monotonic()
+        deadline_s = saw_running_broker_s + self._settings.max_wait_ms / 1000
+        has_logged_wait = False
         while True:
             intents = await self._ask_others()
             staying = {
-                key for key, intent in intents.items() if intent in (Intent.RUNNING, Intent.WAITING)
+                broker_id
+                for broker_id, intent in intents.items()
+                if intent in (Intent.RUNNING, Intent.WAITING)
             }
             if not (endangered := self._endangered(staying)):
                 return
             now_s = time.monotonic()
             if Intent.RUNNING in intents.values():
-                last_company_s = now_s
-            elif None not in intents.values() or now_s - last_company_s >= _SILENCE_S:
+                saw_running_broker_s = now_s
+            elif None not in intents.values() or now_s - saw_running_broker_s >= _SILENCE_S:
                 logger.info("no_other_broker_keeps_running")
                 return
             if skip_grace.is_set() or now_s >= deadline_s:
                 logger.warning("stopping_below_min_isr", **self._describe(endangered, staying))
                 return
-            if not is_announced:
-                is_announced = True
+            if not has_logged_wait:
+                has_logged_wait = True
                 logger.warning(
                     "shutdown_waits_for_replicas",
                     max_wait_ms=self._settings.max_wait_ms,
@@ -125,8 +131,10 @@ class Departure:
             self.intent = Intent.LEAVING
 
     def _endangered(self, staying: Collection[int]) -> list[Replica]:
-        """The partitions that would fall below their minimum ISR. It leaves out those without a
-        spare replica, for which no wait would help.
+        """Returns the partitions that would fall below their minimum ISR if only `staying` remained.
+
+        Only partitions with this broker in their ISR count. Those without a spare replica are left
+        out, because no wait would help them.
         """
         return [
             replica
@@ -137,6 +145,7 @@ class Departure:
         ]
 
     def _describe(self, endangered: list[Replica], staying: Collection[int]) -> dict[str, object]:
+        """Returns log fields that name the endangered partitions and the brokers that they wait for."""
         awaited = {
             replica
             for partition in endangered

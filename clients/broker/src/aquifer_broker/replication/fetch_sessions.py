@@ -1,4 +1,10 @@
-"""The leader's side of replication: Fetch requests of followers, with incremental sessions (KIP-227)."""
+"""The leader's side of replication: Fetch requests of followers, with incremental sessions (KIP-227).
+
+A session has an *entry* for each partition that its follower fetches. The entry's *position* is
+what the follower last sent for the partition: its fetch offset, epochs and size limit. An entry is
+*served* while this broker leads the partition in the position's epoch and the follower is one of
+its replicas. The *watermarks* are the high watermark and the log start offset.
+"""
 
 import asyncio
 import itertools
@@ -34,10 +40,11 @@ _MAX_INT32: Final = 2**31 - 1
 _WATERMARK_LINGER_S: Final = 0.1
 """How long a new high watermark waits for records to travel with, which saves a round trip per append."""
 _AWAITED_LINGER_S: Final = 0.01
-"""The same where somebody waits for the follower to know: its consumers, a deletion of records, or the ISR."""
+"""The shorter linger for when something waits for the follower to learn the watermarks: the
+follower's consumers, a deletion of records, or the ISR."""
 
 SessionKey = tuple[int, int]
-"""Topic id and partition. A `UUID` is hashed and compared in Python, so this has its number."""
+"""Topic id and partition. A `UUID` is hashed and compared in Python, so the id is an int."""
 
 
 def session_key(topic_id: UUID | None, partition: int) -> SessionKey:
@@ -60,6 +67,7 @@ class _Entry:
 
     @property
     def is_synced(self) -> bool:
+        """Whether the follower reports the current leader epoch as its last fetched epoch."""
         return self.position.last_fetched_epoch == self.position.current_leader_epoch
 
 
@@ -105,6 +113,8 @@ class _Session:
 
 
 class _Response:
+    """A Fetch response that is being built. `size_bytes` counts its record bytes."""
+
     def __init__(self, max_bytes: int) -> None:
         self.topics: list[FetchableTopicResponse] = []
         self._partitions: dict[int, list[FetchPartitionData]] = {}
@@ -112,6 +122,7 @@ class _Response:
         self.size_bytes = 0
 
     def add(self, topic_id: UUID | None, partition: int, error: ErrorCode) -> FetchPartitionData:
+        """Adds a partition with an error code and no data, and returns it to be filled in."""
         added: FetchPartitionData = {
             "partition_index": partition,
             "error_code": error,
@@ -120,14 +131,15 @@ class _Response:
             "aborted_transactions": None,
             "records": b"",
         }
-        number = 0 if topic_id is None else topic_id.int
-        if (partitions := self._partitions.get(number)) is None:
-            partitions = self._partitions[number] = []
+        topic_key = 0 if topic_id is None else topic_id.int
+        if (partitions := self._partitions.get(topic_key)) is None:
+            partitions = self._partitions[topic_key] = []
             self.topics.append({"topic_id": topic_id, "partitions": partitions})
         partitions.append(added)
         return added
 
     def add_entry(self, entry: _Entry, error: ErrorCode = ErrorCode.none) -> FetchPartitionData:
+        """Adds an entry's partition with its current watermarks, and notes them as sent."""
         added = self.add(entry.topic_id, entry.position.partition, error)
         log = entry.partition.log
         entry.sent_watermarks = log.high_watermark, log.log_start_offset
@@ -138,7 +150,8 @@ class _Response:
 class FetchSessions:
     """Serves followers from the local log only. Each follower has one session and one response in flight.
 
-    A partition that gets an error or a diverging epoch leaves the session until the follower names it again.
+    A partition that gets an error or a diverging epoch leaves the session until the follower names
+    it again. `has_selector` is set if a replica selector may send consumers to followers.
     """
 
     def __init__(
@@ -178,6 +191,11 @@ class FetchSessions:
         }
 
     def _session_for(self, request: FetchRequest) -> _Session | ErrorCode:
+        """Returns the request's session with its epoch advanced, or an error if they do not match.
+
+        A full fetch, whose session epoch is 0 or -1, replaces the follower's session with a new
+        one.
+        """
         replica_id = replica_id_of(request)
         session = self._sessions.get(replica_id)
         if request.session_epoch <= 0:
@@ -193,9 +211,14 @@ class FetchSessions:
         return session
 
     def _apply_request(self, session: _Session, request: FetchRequest, response: _Response) -> None:
+        """Updates the session from a request, and records the follower's progress in each partition.
+
+        Progress is recorded for the partitions that the request names, and for those in whose ISR
+        the follower is missing. Errors and diverging epochs are added to `response`.
+        """
         for forgotten in request.forgotten_topics_data:
-            for number in forgotten.partitions:
-                session.remove(session_key(forgotten.topic_id, number))
+            for partition in forgotten.partitions:
+                session.remove(session_key(forgotten.topic_id, partition))
         named: dict[_Entry, None] = {}
         for topic in request.topics:
             for position in topic.partitions:
@@ -222,6 +245,11 @@ class FetchSessions:
     def _entry_for(
         self, session: _Session, topic_id: UUID | None, position: FetchPartition
     ) -> _Entry | ErrorCode:
+        """Returns the session's entry for a partition, with its new position, or an error code.
+
+        The entry is created anew if the partition is new to the session or its leader epoch has
+        changed.
+        """
         key = session_key(topic_id, position.partition)
         entry = session.entries.get(key)
         epoch = position.current_leader_epoch
@@ -241,12 +269,16 @@ class FetchSessions:
         return entry
 
     async def _poll(self, session: _Session, response: _Response, max_wait_s: float) -> None:
+        """Fills the response, waiting up to `max_wait_s` until there are records or errors to send.
+
+        Partitions with only new watermarks shorten the wait, and are added at its end.
+        """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + max_wait_s
-        moved: dict[_Entry, None] = {}
+        watermarks_only: dict[_Entry, None] = {}
         while True:
             session.wakeup.clear()
-            wait_s = await self._collect(session, response, moved)
+            wait_s = await self._collect(session, response, watermarks_only)
             now_s = loop.time()
             deadline_s = min(deadline_s, now_s + wait_s)
             # Timers have a resolution of a millisecond.
@@ -258,38 +290,49 @@ class FetchSessions:
             finally:
                 timer.cancel()
         session.interrupted = False
-        for entry in moved:
+        for entry in watermarks_only:
             if _is_served(session, entry):
                 response.add_entry(entry)
 
     async def _collect(
-        self, session: _Session, response: _Response, moved: dict[_Entry, None]
+        self, session: _Session, response: _Response, watermarks_only: dict[_Entry, None]
     ) -> float:
-        """Adds records and errors to the response, and entries with only new watermarks to `moved`.
+        """Adds the records and errors of the session's changed entries to the response.
+
+        Entries that have no records but need new watermarks are put in `watermarks_only` instead.
+        They are *awaited*, and linger only briefly, if a deletion of records, the ISR or the
+        follower's consumers may be waiting for the follower to get them.
 
         Returns:
             The longest time that an empty response may still be held back.
         """
         wait_s = inf
         for entry in tuple(session.changed):
-            moved.pop(entry, None)
+            watermarks_only.pop(entry, None)
             if not _is_served(session, entry):
                 _reject(session, entry, response, ErrorCode.not_leader_or_follower)
             elif entry.position.fetch_offset < entry.partition.log.log_end_offset:
                 wait_s = min(wait_s, await self._read(session, entry, response))
             else:
                 session.changed.pop(entry, None)
-                # An entry without records tells the follower that it has the whole log.
-                log, (sent_end, sent_start) = entry.partition.log, entry.sent_watermarks
-                is_awaited = log.log_start_offset != sent_start or not entry.is_synced
-                if is_awaited or log.high_watermark != sent_end:
-                    moved[entry] = None
+                # An entry without records tells a follower that is not synced yet that it has the
+                # whole log.
+                log, (sent_high_watermark, sent_log_start) = (
+                    entry.partition.log,
+                    entry.sent_watermarks,
+                )
+                is_awaited = log.log_start_offset != sent_log_start or not entry.is_synced
+                if is_awaited or log.high_watermark != sent_high_watermark:
+                    watermarks_only[entry] = None
                     is_awaited |= self._has_selector or log.config.diskless_enable
                     wait_s = min(wait_s, _AWAITED_LINGER_S if is_awaited else _WATERMARK_LINGER_S)
         return wait_s
 
     async def _read(self, session: _Session, entry: _Entry, response: _Response) -> float:
-        """Adds the records of an entry if they fit; returns the throttle delay, or infinity."""
+        """Adds an entry's records to the response if they fit, or its error if the read fails.
+
+        Returns the time until the throttle allows the read, or infinity if it was not throttled.
+        """
         partition, position = entry.partition, entry.position
         max_bytes = min(position.partition_max_bytes, response.max_bytes - response.size_bytes)
         if max_bytes <= 0:
@@ -336,7 +379,10 @@ def _is_served(session: _Session, entry: _Entry) -> bool:
 
 
 def _rejection(session: _Session, entry: _Entry) -> ErrorCode | FetchEpochEndOffset | None:
-    """The error, or the diverging epoch, of a position that is not a prefix of the leader's local log."""
+    """Returns why an entry's position cannot be served, or None if it can.
+
+    The reason is an error code, or the epoch and offset at which the follower's log diverges.
+    """
     log, offset = entry.partition.log, entry.position.fetch_offset
     if not _is_served(session, entry):
         return ErrorCode.not_leader_or_follower
@@ -361,8 +407,10 @@ def _range_error(entry: _Entry) -> ErrorCode:
 def _reject(
     session: _Session, entry: _Entry, response: _Response, reason: ErrorCode | FetchEpochEndOffset
 ) -> None:
+    """Adds an entry's error or diverging epoch to the response, and drops it from the session."""
     if reason is ErrorCode.offset_out_of_range:
-        # The follower starts there, so that it also has the deleted records that await tiering.
+        # The follower restarts its log at the reported log start. Reporting the kept start instead
+        # gives it the deleted records that await tiering too.
         response.add_entry(entry, reason)["log_start_offset"] = (
             entry.partition.log.kept_start_offset
         )

@@ -57,6 +57,15 @@ class FetcherContext:
 
 @dataclass(slots=True, eq=False)
 class _Followed:
+    """The fetcher's state for one partition.
+
+    Attributes:
+        is_paused: It stays out of the fetch session, during a repair or a delay.
+        failures: The failures and repairs since its last successful fetch.
+        sent_offset: The fetch offset that the leader was last sent.
+        sent_start_offset: The log start offset that the leader was last sent.
+    """
+
     key: SessionKey
     follower: FollowerLog
     is_paused: bool = False
@@ -71,8 +80,13 @@ class _Followed:
 class ReplicaFetcher:
     """Replicates the partitions that one broker leads, while the context is open.
 
-    A partition that fails, is throttled or needs its log repaired leaves the fetch session for that
+    A *repair* is background work that a log needs before it can fetch again, such as a truncation.
+    A partition that fails, is throttled or is being repaired leaves the fetch session for that
     time, so it never delays others.
+
+    `_session` has the partitions in the leader's incremental fetch session (KIP-227). `_changed`
+    has those that the next request must add, update or remove. A `SessionKey` is the topic id, as
+    an int, and the partition number.
     """
 
     def __init__(
@@ -133,6 +147,11 @@ class ReplicaFetcher:
             self._changed[followed.key] = None
 
     async def _fetch_round(self) -> None:
+        """Fetches repeatedly while there are partitions to follow. A failure resets the session.
+
+        It returns after `_ROUND_S`, or at the first success after a failure, so that the
+        supervising loop registers the success. The next round then starts at once.
+        """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _ROUND_S
         while self._changed or self._session:
@@ -156,9 +175,13 @@ class ReplicaFetcher:
             await self._control.call(RequestKind.INTERRUPT_FETCH, b"")
 
     async def _fetch(self) -> None:
+        """Sends one Fetch request, and applies the response to each partition.
+
+        A failure of one partition delays only that partition.
+        """
         request = self._next_request()
         if not self._session and not self._session_id:
-            return
+            return  # There is nothing to fetch, and the leader has no session to update.
         self._is_polling, self._has_additions = True, False
         try:
             response: FetchResponse = await self._fetches.request(
@@ -187,6 +210,10 @@ class ReplicaFetcher:
             metrics.replicated(size_bytes)
 
     def _next_request(self) -> dict[str, Any]:
+        """Builds the next incremental Fetch request from `_changed`, and updates `_session` to match.
+
+        Both `named` and `forgotten` are keyed by topic id, which is `key[0]`.
+        """
         context = self._context
         named: defaultdict[int, list[dict[str, int]]] = defaultdict(list)
         forgotten: defaultdict[int, list[int]] = defaultdict(list)
@@ -213,7 +240,10 @@ class ReplicaFetcher:
         }
 
     def _position(self, followed: _Followed) -> dict[str, int] | None:
-        """What to fetch for a partition; None if it has to stay out of the session."""
+        """Returns a partition's entry for the Fetch request, or None to keep it out of the session.
+
+        If the partition must wait or flush first, this also starts that delay or flush.
+        """
         follower, throttle = followed.follower, self._context.throttle
         log = follower.log
         if followed.is_paused or not log.is_online:
@@ -232,6 +262,7 @@ class ReplicaFetcher:
                 return None
             max_bytes = rate.limit(max_bytes)
         followed.sent_offset = log.log_end_offset
+        # The leader must not hear of a higher log start before it is checkpointed.
         followed.sent_start_offset = min([log.log_start_offset, *followed.earlier_starts])
         return {
             "partition": followed.key[1],
@@ -243,6 +274,7 @@ class ReplicaFetcher:
         }
 
     async def _apply(self, followed: _Followed, data: PartitionData) -> None:
+        """Acts on one partition of a Fetch response: repairs the log, backs off, or appends."""
         follower, error = followed.follower, data.error_code
         if error is ErrorCode.offset_out_of_range:
             self._repair(followed, partial(follower.restart_at, data.log_start_offset))
@@ -259,19 +291,27 @@ class ReplicaFetcher:
             await self._replicate(followed, data)
 
     async def _replicate(self, followed: _Followed, data: PartitionData) -> None:
+        """Appends the fetched records, and adopts the leader's high watermark and log start offset.
+
+        The partition is marked as changed if the leader must hear of its new position.
+        """
         follower, log = followed.follower, followed.follower.log
         if data.records:
             if rate := self._context.throttle.rate_of(follower.partition, self._settings.node_id):
                 rate.record(len(data.records))
             await follower.append(data.records, followed.sent_offset)
         elif follower.last_fetched_epoch != follower.leader_epoch:
+            # A response without records means that this log equals the leader's.
             await follower.mark_synced()
             self._changed[followed.key] = None
-        start_offset = log.log_start_offset
+        previous_start = log.log_start_offset
         await follower.adopt_watermarks(data.high_watermark, data.log_start_offset)
-        if start_offset < log.log_start_offset == log.local_log_start_offset:
-            followed.earlier_starts.append(start_offset)
-            self._repairs.start(self._save_start(followed, start_offset))
+        start_rose_in_local_log = (
+            previous_start < log.log_start_offset == log.local_log_start_offset
+        )
+        if start_rose_in_local_log:
+            followed.earlier_starts.append(previous_start)
+            self._repairs.start(self._save_start(followed, previous_start))
         followed.failures, followed.last_error = 0, ""
         if data.records or log.log_start_offset != followed.sent_start_offset:
             self._changed[followed.key] = None
@@ -279,10 +319,11 @@ class ReplicaFetcher:
             # Only committed records are tiered, so remote storage has nothing beyond this log.
             self._repair(followed, log.confirm_records)
 
-    async def _save_start(self, followed: _Followed, before: int) -> None:
-        """Checkpoints a log start before the leader hears of it.
+    async def _save_start(self, followed: _Followed, previous_start: int) -> None:
+        """Checkpoints a raised log start, with retries, and only then lets the leader hear of it.
 
-        Otherwise a crash and an election would undo DeleteRecords.
+        Otherwise a crash and an election would undo DeleteRecords. Until then, the leader is sent
+        `previous_start`.
         """
         while followed.follower.is_current:
             try:
@@ -293,7 +334,7 @@ class ReplicaFetcher:
                 continue
             # An offline log dir gets no checkpoint.
             if followed.follower.log.is_online:
-                followed.earlier_starts.remove(before)
+                followed.earlier_starts.remove(previous_start)
                 self._send_soon(followed)
             return
 
@@ -304,6 +345,8 @@ class ReplicaFetcher:
             )
 
     def _repair(self, followed: _Followed, work: Callable[[], Awaitable[None]]) -> None:
+        """Pauses a partition, runs `work` on its log in the background, and then resumes fetching."""
+
         async def run() -> None:
             log = followed.follower.log
             end_offset = log.log_end_offset
@@ -325,6 +368,10 @@ class ReplicaFetcher:
         self._repairs.start(run()).set_name(f"repair {followed.follower.log.topic_id_partition}")
 
     def _fail(self, followed: _Followed, error: Exception, *, quiet: bool = False) -> None:
+        """Counts a partition's failure, and pauses the partition for a growing backoff.
+
+        The error is logged unless it is `quiet` or repeats the last one.
+        """
         if not followed.follower.is_current:
             return
         followed.failures += 1

@@ -43,7 +43,11 @@ class RemoteBootstrap(Protocol):
 class FollowerLog:
     """A partition's log while it follows one leader epoch.
 
-    Once that epoch is over, every change raises `StaleLeaderEpochError` and leaves the log as it is.
+    Once that epoch is over, every change raises `StaleLeaderEpochError` and leaves the log as it
+    is. The log enforces that by calling the `admit` callback just before it changes.
+
+    A log's *synced epoch* is an epoch, later than that of its last record, in which it had caught
+    up with the leader. It is saved in a file, because elections compare logs by it.
     """
 
     def __init__(self, partition: Replica) -> None:
@@ -71,18 +75,22 @@ class FollowerLog:
 
     @property
     def last_fetched_epoch(self) -> int:
-        """The epoch to report to the leader, which counts this replica once that is its own."""
+        """The last fetched epoch to report to the leader, or -1 if the log has no epoch.
+
+        The leader counts this replica as synced once it reports the current leader epoch.
+        """
         if self._synced_offset == self.log.log_end_offset:
             return self.leader_epoch
         epoch = self.log.latest_epoch
         return -1 if epoch is None else epoch
 
     def must_flush(self, node_id: int) -> bool:
-        """Whether the next fetch may complete a move to this broker, while its copy is not on disk.
+        """Returns whether the log must be flushed before the next fetch.
 
-        The move then deletes a replica, so a power failure here could lose the whole log. Under
-        steady writes, a replica that flushed before every fetch would never catch up, so the last
-        second's records may stay unflushed, as they may on the leader.
+        It must if that fetch may complete a reassignment to this broker while the log is not on
+        disk. The reassignment then deletes a replica, so a power failure here could lose the whole
+        log. Under steady writes, a replica that flushed before every fetch would never catch up, so
+        the last second's records may stay unflushed, as they may on the leader.
         """
         log = self.log
         return (
@@ -113,17 +121,17 @@ class FollowerLog:
             # DeleteRecords can leave the log start inside a batch, which is replicated whole.
             first = next(iter_batches(records), None)
             if first is not None and first.base_offset < fetch_offset:
-                await log.truncate_fully_and_start_at(first.base_offset, admit=self._admit)
+                await log.truncate_fully_and_start_at(first.base_offset, admit=self._check_current)
         await log.append(
             records,
             leader_epoch=self.leader_epoch,
             origin=AppendOrigin.REPLICATION,
-            admit=self._admit,
+            admit=self._check_current,
         )
 
     async def adopt_watermarks(self, high_watermark: int, log_start_offset: int) -> None:
-        """Takes over the leader's offsets as far as this log reaches."""
-        self._admit()
+        """Raises the high watermark and the log start to the leader's, as far as this log reaches."""
+        self._check_current()
         log, self._leader_high_watermark = self.log, high_watermark
         if high_watermark > log.high_watermark:
             log.set_high_watermark(high_watermark)
@@ -133,21 +141,25 @@ class FollowerLog:
             )
 
     async def truncate(self, epoch: int, end_offset: int) -> None:
-        """Durably drops what follows the end of `epoch` here or on the leader, whichever comes first (KIP-279)."""
+        """Durably truncates the log to where it diverges from the leader's (KIP-279).
+
+        `end_offset` is where `epoch` ends on the leader. The log is cut there, or at its own end of
+        `epoch` if that comes first.
+        """
         log = self.log
         own_epoch, own_end_offset = log.end_offset_for_epoch(epoch)
         offset = min(end_offset, own_end_offset if own_epoch >= 0 else log.log_end_offset)
         if offset < log.local_log_start_offset:
             # No local record survives, so epochs and producer state have to be rebuilt from the start.
             await log.truncate_fully_and_start_at(
-                min(offset, log.log_start_offset), admit=self._admit
+                min(offset, log.log_start_offset), admit=self._check_current
             )
         else:
             if offset < log.log_end_offset:
-                # Only uncommitted records go, so the log keeps its rank in a comparison.
+                # Only uncommitted records go, so the log keeps the epoch by which elections rank it.
                 end = read_log_end(log)
                 await self._save_synced_epoch(max(end.leader_epoch, end.synced_epoch), offset)
-            await log.truncate_to(offset, admit=self._admit)
+            await log.truncate_to(offset, admit=self._check_current)
 
     async def restart_at(self, leader_start_offset: int) -> None:
         """Handles OFFSET_OUT_OF_RANGE: starts over at the leader's log start.
@@ -161,7 +173,7 @@ class FollowerLog:
                 f"{log.topic_id_partition} has records of leader epoch {log.latest_epoch}, unknown to its leader in"
                 f" epoch {self.leader_epoch}; they are kept. Check whether the metadata database was rolled back"
             )
-        await log.truncate_fully_and_start_at(leader_start_offset, admit=self._admit)
+        await log.truncate_fully_and_start_at(leader_start_offset, admit=self._check_current)
 
     async def skip_remote_part(
         self, leader: Peer, bootstrap: RemoteBootstrap | None, leader_start_offset: int
@@ -182,38 +194,45 @@ class FollowerLog:
             offset=local_start - 1,
             epoch=epoch,
             log_start_offset=leader_start_offset,
-            admit=self._admit,
+            admit=self._check_current,
         )
 
     async def _save_synced_epoch(self, epoch: int, end_offset: int) -> None:
+        """Records that the log up to `end_offset` holds every record committed before `epoch`.
+
+        The file is fsynced only if the topic flushes every message.
+        """
         log = self.log
         await log.wait_restructured()
-        self._admit()
+        self._check_current()
         save_synced_epoch(log, epoch, end_offset)
         if log.config.flush_messages == 1:
             await on_disk(fsync_path, log.directory / SYNCED_EPOCH_NAME)
             await on_disk(fsync_directory, log.directory)
 
     async def _local_start(self, leader: Peer) -> tuple[int, int]:
-        """Asks for the fields of `LOCAL_START_ANSWER`.
+        """Returns the leader's local log start offset, and the leader epoch of the offset before it.
 
-        Kafka's requests do that by name, which a hidden topic does not own.
+        Kafka's requests for these identify the topic by name, which a hidden topic (one in the
+        trash) does not own. Such a topic uses an inter-broker request with the topic id instead.
         """
         if not self.log.config.presence.owns_name:
             tip = self.log.topic_id_partition
             request = LOCAL_START_REQUEST.pack(tip.topic_id.raw, tip.partition, self.leader_epoch)
             answer = await leader.call(RequestKind.FIND_LOCAL_START, request)
-            self._check(ErrorCode.none if answer else ErrorCode.not_leader_or_follower)
+            self._raise_on_error(ErrorCode.none if answer else ErrorCode.not_leader_or_follower)
             local_start, epoch = LOCAL_START_ANSWER.unpack(answer)
             return local_start, epoch
         local_start, epoch = await self._earliest_local(leader)
         if epoch > 0:
             previous_epoch, end_offset = await self._end_of_epoch(leader, epoch - 1)
+            # If the previous epoch reaches the local start, the offset before that start is in it.
             if end_offset >= local_start:
                 epoch = previous_epoch
         return local_start, epoch
 
     async def _earliest_local(self, leader: Peer) -> tuple[int, int]:
+        """Asks the leader for its first local offset, and returns it with its leader epoch."""
         tip = self.log.topic_id_partition
         wanted = {
             "partition_index": tip.partition,
@@ -225,10 +244,11 @@ class FollowerLog:
             ApiKey.LIST_OFFSETS, 8, {"replica_id": -1, "isolation_level": 0, "topics": topics}
         )
         found = response.topics[0].partitions[0]
-        self._check(found.error_code)
+        self._raise_on_error(found.error_code)
         return found.offset, found.leader_epoch
 
     async def _end_of_epoch(self, leader: Peer, epoch: int) -> tuple[int, int]:
+        """Returns the leader's latest epoch that is not above `epoch`, and that epoch's end offset."""
         tip = self.log.topic_id_partition
         wanted = {
             "partition": tip.partition,
@@ -238,16 +258,16 @@ class FollowerLog:
         topics = [{"topic": tip.topic, "partitions": [wanted]}]
         response = await leader.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, {"topics": topics})
         found = response.topics[0].partitions[0]
-        self._check(found.error_code)
+        self._raise_on_error(found.error_code)
         return found.leader_epoch, found.end_offset
 
-    def _check(self, error: ErrorCode) -> None:
+    def _raise_on_error(self, error: ErrorCode) -> None:
         if error is not ErrorCode.none:
             raise UnavailableError(
                 f"the leader of {self.log.topic_id_partition} responded with {error.name.upper()}"
             )
 
-    def _admit(self) -> None:
+    def _check_current(self) -> None:
         if not self.is_current:
             raise StaleLeaderEpochError(
                 f"{self.log.topic_id_partition} no longer follows leader epoch {self.leader_epoch}"

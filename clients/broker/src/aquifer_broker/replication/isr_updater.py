@@ -35,6 +35,11 @@ class IsrUpdater:
         self.loop.wake()
 
     async def _send(self) -> None:
+        """Sends one batch of pending changes, and reports their results.
+
+        A change that was superseded during the request gets no result, and its successor stays
+        queued.
+        """
         batch = dict(islice(self._pending.items(), _BATCH_SIZE))
         if not batch:
             return

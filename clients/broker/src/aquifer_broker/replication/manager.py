@@ -34,7 +34,10 @@ _CHECK_INTERVAL_S: Final = 1.0
 class ReplicaManager:
     """Assigns followed partitions to fetchers and checks the ISR of led ones, while the context is open.
 
-    `peer` returns a named connection to a broker; `bootstrap` is None without tiering.
+    `peer` returns a named connection to a broker; `bootstrap` is None without tiering. `_unsettled`
+    has the partitions led here that have changed, or whose records are not all replicated; the
+    others need no check. A broker *withdraws* by announcing through its lease that others should
+    lead its partitions.
 
     Attributes:
         sessions: Serves the followers of the partitions led here.
@@ -132,6 +135,10 @@ class ReplicaManager:
         return sum(fetcher.failed_partitions for fetcher in tuple(self._fetchers.values()))
 
     async def _check(self) -> None:
+        """Starts new fetchers, checks the followers of unsettled partitions, and reviews a withdrawal.
+
+        A partition that is still unsettled is marked for the next check.
+        """
         while self._unstarted:
             await self._fetching.enter_async_context(self._unstarted.pop())
         changed = self._unsettled.take()
@@ -166,6 +173,7 @@ class ReplicaManager:
         }
 
     def _assign(self, partition: Partition) -> None:
+        """Reacts to a partition's new role: watches a leader, or gives a follower to its fetcher."""
         if not isinstance(partition, Replica):
             return
         if partition.is_leader:
@@ -181,6 +189,7 @@ class ReplicaManager:
             fetcher.add(partition)
 
     def _new_fetcher(self, leader_id: int) -> ReplicaFetcher:
+        """Creates the fetcher for a leader broker. The manager's loop starts it."""
         context = FetcherContext(
             settings=self._settings,
             throttle=self._follower_throttle,
@@ -199,7 +208,10 @@ class ReplicaManager:
         return fetcher
 
     async def _write_checkpoints(self) -> None:
-        """Writes the checkpoints. One write serves all partitions that were truncated before it began."""
+        """Returns once a write of the checkpoints that began after this call has finished.
+
+        Concurrent callers, such as partitions that were truncated together, share one write.
+        """
         ticket = self._checkpoints_requested = self._checkpoints_requested + 1
         async with self._checkpointing:
             if self._checkpoints_written < ticket:

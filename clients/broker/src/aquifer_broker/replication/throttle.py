@@ -57,7 +57,11 @@ class ReplicationThrottle:
         self._reassigned.set(reassigned)
 
     def rate_of(self, partition: Replica, follower_id: int) -> TransferRate | None:
-        """The limit that applies to a follower; None if there is none."""
+        """Returns the rate limit for replicating a partition to a follower, or None if there is none.
+
+        Members of the ISR are never throttled. The limit for replicas that the topic lists as
+        throttled takes precedence over the limit for reassignments.
+        """
         info = partition.info
         if follower_id in info.isr:
             return None
@@ -76,6 +80,7 @@ class ReplicationThrottle:
 
 @lru_cache(maxsize=1024)
 def _replicas(listed: str) -> frozenset[tuple[int, int]]:
+    """Parses a list such as "0:1,1:2" into pairs of partition and broker id, skipping bad items."""
     pairs = (pair.strip().partition(":") for pair in listed.split(","))
     return frozenset(
         (int(partition), int(broker))

@@ -15,7 +15,10 @@ _MAX_TOPICS: Final = 20
 
 
 async def zone_crossings(view: ClusterView, partitions: HostedPartitions) -> list[Finding]:
-    """Returns a finding for each of the first topics that such a consumer has read here recently."""
+    """Returns findings for topics that a consumer with `client.rack` recently read from another zone.
+
+    Only reads on this broker count, and at most `_MAX_TOPICS` topics are reported.
+    """
     since_s = time.monotonic() - REFERRAL_INTERVAL_S
     topics = {
         partition.topic_id_partition.topic
