@@ -1,4 +1,9 @@
-"""Plans the writes that synchronize one metadata store with another."""
+"""Plans the writes that bring one store of segment metadata up to date with another.
+
+The source is the store that is read, and the target the one that is written. A segment's states are
+numbered in the order of its life: `STARTED`, `FINISHED`, `DELETING`, `DELETED`. A peak is a deleted
+or deleting segment that is the only record of a leader epoch's highest offset.
+"""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -59,7 +64,7 @@ class Move:
     def records(self) -> Iterator[Segment | Update]:
         """The records to write: the started segment, then its state updates."""
         for state in self.states:
-            yield _begun(self.segment) if state == STARTED else _changed(self.segment, state)
+            yield (_as_started(self.segment) if state == STARTED else _changed(self.segment, state))
 
 
 def partition_key(segment: Segment) -> PartitionKey:
@@ -75,25 +80,25 @@ def segment_key(segment_id: segment_pb2.RemoteLogSegmentId) -> SegmentKey:
 
 
 def fold(records: Iterable[Record]) -> ReplayedMetadata:
-    """Replay records, which must be in order within each partition.
+    """Replays the records of a metadata topic, and returns the resulting state of each segment.
 
-    As in Kafka, updates of unknown segments and backward transitions are ignored, and a deleted
-    partition's state is dropped.
+    The records must be in order within each partition. As in Kafka, updates of unknown segments and
+    backward transitions are ignored, and a deleted partition's segments count as deleted.
     """
-    found = ReplayedMetadata(segments={}, finished=set())
+    replayed = ReplayedMetadata(segments={}, finished=set())
     for record in records:
         if isinstance(record, PartitionDelete):
             if record.finished:
-                _delete_partition(found, record)
+                _delete_partition(replayed, record)
             continue
         key = segment_key(record.segment_id)
         if isinstance(record, Segment):
-            found.segments.setdefault(key, record)
+            replayed.segments.setdefault(key, record)
         else:
-            _apply(found.segments.get(key), record)
-        if key in found.segments and found.segments[key].state == FINISHED:
-            found.finished.add(key)
-    return found
+            _apply(replayed.segments.get(key), record)
+        if key in replayed.segments and replayed.segments[key].state == FINISHED:
+            replayed.finished.add(key)
+    return replayed
 
 
 def plan(
@@ -101,19 +106,19 @@ def plan(
     present: Mapping[SegmentKey, Segment],
     peaks: Collection[SegmentKey] = (),
 ) -> dict[PartitionKey, list[Move]]:
-    """The writes that bring `present` up to `wanted`, by partition and offset.
+    """Returns the moves that bring the target up to date, by partition and ordered by offset.
 
     Args:
-        wanted: last states at the source, deleted ones included.
-        present: last states at the target.
-        peaks: deleted or deleting segments that the target must first record as finished.
+        wanted: The last state of each segment at the source, deleted ones included.
+        present: The last state of each segment at the target.
+        peaks: Deleted or deleting segments that the target must first record as finished.
     """
     planned: dict[PartitionKey, list[Move]] = {}
     for key, segment in sorted(wanted.items(), key=lambda item: item[1].start_offset):
-        there = present.get(key)
-        if there is None and segment.state == DELETED and key not in peaks:
+        at_target = present.get(key)
+        if at_target is None and segment.state == DELETED and key not in peaks:
             continue
-        move = _move(segment, there, is_peak=key in peaks)
+        move = _move(segment, at_target, is_peak=key in peaks)
         planned.setdefault(partition_key(segment), []).append(move)
     return planned
 
@@ -128,27 +133,33 @@ def merged(
     ]
 
 
-def _move(segment: Segment, there: Segment | None, *, is_peak: bool) -> Move:
-    before = there.state if there is not None else 0
-    # A deletion can start without the copy having finished.
+def _move(segment: Segment, at_target: Segment | None, *, is_peak: bool) -> Move:
+    """Returns the move that takes the target's record of a segment to the source's state.
+
+    `segment` is the source's record, and `at_target` is None if the target has none.
+    """
+    target_state = at_target.state if at_target is not None else 0  # 0 precedes all states.
+    # A deletion can start without the copy having finished, so `FINISHED` is written for a deleted
+    # or deleting segment only if the target must learn its highest offset.
     skipped = FINISHED if segment.state > FINISHED and not is_peak else None
     states = tuple(
         state
         for state in (STARTED, FINISHED, DELETING, DELETED)
-        if before < state <= segment.state and state != skipped
+        if target_state < state <= segment.state and state != skipped
     )
-    return Move(segment=segment, action=_action(segment, there, states), states=states)
+    return Move(segment=segment, action=_action(segment, at_target, states), states=states)
 
 
-def _action(segment: Segment, there: Segment | None, states: tuple[State, ...]) -> Action:
+def _action(segment: Segment, at_target: Segment | None, states: tuple[State, ...]) -> Action:
     if not states:
         return Action.KNOWN
     if segment.state == DELETED:
-        return Action.REMEMBER if there is None else Action.REMOVE
-    return Action.ADD if there is None else Action.ADVANCE
+        return Action.REMEMBER if at_target is None else Action.REMOVE
+    return Action.ADD if at_target is None else Action.ADVANCE
 
 
 def _apply(segment: Segment | None, update: Update) -> None:
+    """Applies an update to `segment` in place, unless that is unknown or already in a later state."""
     if segment is None or update.state < segment.state:
         return
     segment.state = update.state
@@ -166,7 +177,7 @@ def _delete_partition(found: ReplayedMetadata, deleted: PartitionDelete) -> None
             found.finished.discard(key)
 
 
-def _begun(segment: Segment) -> Segment:
+def _as_started(segment: Segment) -> Segment:
     begun = Segment()
     begun.CopyFrom(segment)
     begun.state = STARTED

@@ -36,7 +36,10 @@ class MoveInProgress:
 
 
 async def read_moves(session: Session, snapshot: Snapshot) -> list[MoveInProgress]:
-    """The moves, by topic and partition. Only the brokers that take part are called."""
+    """Returns the moves in progress, ordered by topic and partition.
+
+    Only the brokers that take part are asked for their log sizes.
+    """
     moving = [
         (name, partition, _out_of_sync(partition))
         for name, topic in sorted(hosted_topics(snapshot).items())
@@ -52,9 +55,9 @@ async def read_moves(session: Session, snapshot: Snapshot) -> list[MoveInProgres
     live = {broker.broker_id for broker in snapshot.brokers if broker.alive}
 
     def remaining(name: str, partition: PartitionInfo, follower: int) -> int | None:
-        whole = sizes.get((name, partition.partition, partition.leader))
-        copied = sizes.get((name, partition.partition, follower), 0)
-        return None if whole is None else max(0, whole - copied)
+        leader_bytes = sizes.get((name, partition.partition, partition.leader))
+        copied_bytes = sizes.get((name, partition.partition, follower), 0)
+        return None if leader_bytes is None else max(0, leader_bytes - copied_bytes)
 
     return [
         MoveInProgress(
@@ -81,19 +84,23 @@ def _out_of_sync(partition: PartitionInfo) -> list[int]:
 
 
 def _obstacle(name: str, partition: PartitionInfo, behind: list[int], live: set[int]) -> str | None:
-    """Says why a move cannot finish, if so.
+    """Returns why a move cannot finish, or None if it can.
 
-    A replica that stays need not be in sync, unless the move would otherwise leave fewer that are.
+    `behind` holds the target replicas that are out of sync, and `live` the running brokers. A new
+    replica that is down or offline always blocks the move. A replica that stays blocks it only if
+    the target could not otherwise have as many in-sync replicas as required.
     """
     if partition.leader < 0:
         return "the partition has no leader"
     usable = live.difference(partition.offline_replicas)
     stuck = [broker_id for broker_id in behind if broker_id not in usable]
     in_sync_before = sum(broker_id in partition.isr for broker_id in partition.original_replicas)
-    required = min(len(partition.target_replicas), in_sync_before)
-    possible = len(partition.target_replicas) - len(stuck)
+    required_in_sync = min(len(partition.target_replicas), in_sync_before)
+    possible_in_sync = len(partition.target_replicas) - len(stuck)
     for broker_id in stuck:
-        if broker_id not in partition.original_replicas or possible < max(1, required):
+        if broker_id not in partition.original_replicas or possible_in_sync < max(
+            1, required_in_sync
+        ):
             if broker_id in live and IN_TRASH in name:
                 return (
                     f"broker {broker_id} has no room for a deleted topic; free its disk, or see "

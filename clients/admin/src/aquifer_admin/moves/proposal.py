@@ -1,4 +1,8 @@
-"""A plan for the cluster as it is, with its cost and its caveats."""
+"""Builds a proposal: a plan of reassignments with its cost in bytes and its warnings.
+
+A deleted topic in the trash is hidden, and brokers still host it. In a plan, its name contains
+`IN_TRASH`. A crowded broker is one whose disk is nearly full.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -58,7 +62,8 @@ class Proposal:
     """What `--apply` would do.
 
     Attributes:
-        targets: of the planned moves, and of those in progress that serve the same goal.
+        targets: the target replicas of the planned moves, and of the moves in progress that serve
+            the same goal.
         elections: the partitions that are then handed to their preferred leader.
         throttle: bytes per second and broker; `LONG_MAX` for none.
     """
@@ -80,10 +85,12 @@ class Proposal:
 async def rebalancing_goal(
     metadata: Metadata, snapshot: Snapshot, topics: Sequence[str], replication_factor: int | None
 ) -> Goal:
-    """Returns the goal of balancing some topics, or all if none is named; or of only changing their replication factor.
+    """Returns the goal of balancing the named topics, or all topics if none is named.
+
+    With a `replication_factor`, the goal is only to change the factor, and not to balance.
 
     Raises:
-        RemoteResourceNotFoundError: a topic does not exist.
+        RemoteResourceNotFoundError: A topic does not exist.
     """
     chosen = [topic_in(snapshot, topic) for topic in topics]
     return Goal(
@@ -104,15 +111,16 @@ async def rebalancing_goal(
 async def propose(
     session: Session, snapshot: Snapshot, goal: Goal, throttle: int | None
 ) -> Proposal:
-    """Plans moves with their sizes and warnings, and changes nothing.
+    """Plans the moves that reach a goal, with their sizes and warnings, and changes nothing.
 
-    Without a `throttle`, moves in progress keep theirs.
+    Without a `throttle`, the proposal keeps the throttle of moves in progress, or else uses the
+    default.
 
     Raises:
-        InvalidRequestError: the goal cannot be reached.
+        InvalidRequestError: The goal cannot be reached.
     """
     brokers = [broker for broker in snapshot.brokers if not broker.is_stateless]
-    # A topic in the trash is worth moving only to keep its replicas.
+    # A topic in the trash is moved only if it would lose a replica with a drained broker.
     topics = [
         replace(topic, name=name) if topic.is_hidden else topic
         for name, topic in hosted_topics(snapshot).items()
@@ -120,19 +128,22 @@ async def propose(
         or any(goal.drained.intersection(info.replicas) for info in topic.partitions)
     ]
     plan = plan_moves(brokers, topics, goal)
-    crowded = await crowded_brokers(session, brokers, IN_TRASH) if _trash_gets(plan) else []
-    if _trash_gets(plan).intersection(crowded):
+    crowded = (
+        await crowded_brokers(session, brokers, IN_TRASH) if _brokers_getting_trash(plan) else []
+    )
+    if _brokers_getting_trash(plan).intersection(crowded):
         with suppress(InvalidRequestError):
-            plan = _sparing(crowded, brokers, topics, goal)
+            plan = _plan_sparing_crowded(crowded, brokers, topics, goal)
     _check_remote_storage(brokers, topics, plan)
-    partitions = _with_replicas(topics)
+    partitions = _replicated_partitions(topics)
     targets = {
         name: info.target_replicas
         for name, info in partitions.items()
         if info.target_replicas and goal.covers(name.topic) and _serves(info, goal)
     }
     targets |= {move.name: move.target for move in plan.moves}
-    displaced = [
+    # In these partitions the preferred replica is in sync, but is not the leader.
+    to_reelect = [
         name
         for name, info in partitions.items()
         if goal.balance and goal.covers(name.topic) and info.leader != info.replicas[0] in info.isr
@@ -144,21 +155,24 @@ async def propose(
         moves=await _sized(session, snapshot, plan.moves),
         brokers=_broker_changes(brokers, [info.replicas for info in partitions.values()], plan),
         targets=targets,
-        elections=list(dict.fromkeys([*targets, *displaced])),
+        elections=list(dict.fromkeys([*targets, *to_reelect])),
         throttle=throttle,
         warnings=list(_warnings(brokers, goal, plan, crowded)),
     )
 
 
-def _trash_gets(plan: Plan) -> set[int]:
+def _brokers_getting_trash(plan: Plan) -> set[int]:
     """Returns the brokers that get replicas of deleted topics."""
     return {number for move in plan.moves if IN_TRASH in move.topic for number in move.copies}
 
 
-def _sparing(
+def _plan_sparing_crowded(
     crowded: list[int], brokers: list[BrokerInfo], topics: list[TopicInfo], goal: Goal
 ) -> Plan:
-    """Returns a plan that copies no deleted topic to a nearly full disk, which might give it up."""
+    """Returns a plan that copies no deleted topic to a crowded broker, which might erase it.
+
+    Live and deleted topics are planned separately, and the two plans are concatenated.
+    """
     roomy = [broker for broker in brokers if broker.broker_id not in crowded]
     live = plan_moves(brokers, [each for each in topics if not each.is_hidden], goal)
     deleted = plan_moves(roomy, [each for each in topics if each.is_hidden], goal)
@@ -166,22 +180,28 @@ def _sparing(
 
 
 def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], plan: Plan) -> None:
-    """Refuses moves to brokers without remote storage.
+    """Raises if the plan moves a tiered topic to a broker without remote storage.
 
-    It is off by default, and such a leader could not serve the records in the bucket.
+    Remote storage is off by default, and such a broker could not serve the records in the bucket as
+    a leader. The move is allowed if none of the partition's replicas has remote storage either.
     """
-    able = {broker.broker_id for broker in brokers if broker.broker_log_address}
+    # Only a broker with remote storage has a log service, and therefore this address.
+    with_remote_storage = {broker.broker_id for broker in brokers if broker.broker_log_address}
     tiered = {topic.name for topic in topics if is_true(topic.configs, REMOTE_STORAGE_ENABLE)}
     for move in plan.moves:
-        unable = sorted(set(move.copies) - able)
-        if unable and move.topic in tiered and not able.isdisjoint(move.info.replicas):
+        unable = sorted(set(move.copies) - with_remote_storage)
+        if (
+            unable
+            and move.topic in tiered
+            and not with_remote_storage.isdisjoint(move.info.replicas)
+        ):
             raise InvalidRequestError(
                 f"topic {move.topic!r} has records in the bucket, which brokers {unable} cannot"
                 " read; restart them with remote.log.storage.enable=true, or drain them"
             )
 
 
-def _with_replicas(topics: list[TopicInfo]) -> dict[TopicPartition, PartitionInfo]:
+def _replicated_partitions(topics: list[TopicInfo]) -> dict[TopicPartition, PartitionInfo]:
     return {
         TopicPartition(topic=topic.name, partition=partition.partition): partition
         for topic in topics
@@ -197,9 +217,12 @@ def _serves(moving: PartitionInfo, goal: Goal) -> bool:
 
 
 async def _sized(session: Session, snapshot: Snapshot, moves: list[Move]) -> list[SizedMove]:
-    sources = {move.name: (move.topic, move.info.partition, move.info.leader) for move in moves}
+    """Returns the moves with the bytes that each copies: the leader's log size per new replica."""
+    leader_replicas = {
+        move.name: (move.topic, move.info.partition, move.info.leader) for move in moves
+    }
     sizes = await read_log_sizes(
-        session, snapshot, (sources[move.name] for move in moves if move.copies)
+        session, snapshot, (leader_replicas[move.name] for move in moves if move.copies)
     )
     return [
         SizedMove(
@@ -207,7 +230,7 @@ async def _sized(session: Session, snapshot: Snapshot, moves: list[Move]) -> lis
             partition=move.info.partition,
             original_replicas=list(move.info.original_replicas or move.info.replicas),
             target_replicas=list(move.target),
-            copy_bytes=total_size(sizes.get(sources[move.name]) for _ in move.copies),
+            copy_bytes=total_size(sizes.get(leader_replicas[move.name]) for _ in move.copies),
         )
         for move in moves
     ]
@@ -216,6 +239,10 @@ async def _sized(session: Session, snapshot: Snapshot, moves: list[Move]) -> lis
 def _broker_changes(
     brokers: list[BrokerInfo], placement: list[tuple[int, ...]], plan: Plan
 ) -> list[BrokerChange]:
+    """Counts each broker's replicas and preferred leaderships now and after the plan.
+
+    `placement` holds the current replicas of each partition.
+    """
     replicas = Counter(broker_id for replicas in placement for broker_id in replicas)
     replicas_after = Counter(broker_id for replicas in plan.placement for broker_id in replicas)
     leaders = Counter(replicas[0] for replicas in placement)
@@ -236,7 +263,8 @@ def _broker_changes(
 def _warnings(
     brokers: list[BrokerInfo], goal: Goal, plan: Plan, crowded: list[int]
 ) -> Iterator[str]:
-    if full := sorted(_trash_gets(plan).intersection(crowded)):
+    """Yields the risks of a plan that an operator should know before applying it."""
+    if full := sorted(_brokers_getting_trash(plan).intersection(crowded)):
         yield (
             f"brokers {full} have a nearly full disk, and may erase the deleted topics that they "
             "get; to keep those, first make room."

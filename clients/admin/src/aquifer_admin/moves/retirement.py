@@ -1,4 +1,9 @@
-"""Drains and removes brokers."""
+"""Drains and removes brokers.
+
+A drain marks a broker so that it gets no new replicas, and moves its replicas to other brokers.
+After a rebuild of the database, a broker may have logs of a topic in the trash that it does not
+host yet. Such unhosted logs cannot be moved.
+"""
 
 import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -40,11 +45,14 @@ async def drain_brokers(
     *,
     apply: bool,
 ) -> Drain:
-    """Marks brokers as drained and moves their replicas, like `carry_out`. Changes nothing without `apply`.
+    """Marks brokers as drained and moves their replicas away. Without `apply`, only previews that.
+
+    With a `watcher`, it waits until the moves have ended or stalled. A broker with unhosted logs is
+    reported as an error and omitted from the result's brokers.
 
     Raises:
-        RemoteResourceNotFoundError: a broker is not registered.
-        InvalidRequestError: the other brokers cannot take the replicas.
+        RemoteResourceNotFoundError: A broker is not registered.
+        InvalidRequestError: The other brokers cannot take the replicas.
     """
     unhosted = await _await_hosting(session.metadata, broker_ids, _HOSTING_S if apply else 0)
     snapshot = await session.metadata.snapshot()
@@ -58,10 +66,10 @@ async def drain_brokers(
         loads = await read_broker_loads(session, await session.metadata.snapshot(), sizes=False)
         brokers = [load for load in loads if load.broker_id in broker_ids]
         if not (outcome.moving or outcome.errors):
-            outcome = replace(outcome, errors=list(_late_replicas(brokers)))
+            outcome = replace(outcome, errors=list(_new_replica_errors(brokers)))
     else:
         outcome = await operation.preview(session, snapshot, proposal)
-    outcome = replace(outcome, errors=[*outcome.errors, *_left_behind(unhosted)])
+    outcome = replace(outcome, errors=[*outcome.errors, *_unhosted_errors(unhosted)])
     brokers = [broker for broker in brokers if broker.broker_id not in unhosted]
     return Drain(proposal=proposal, outcome=outcome, brokers=brokers)
 
@@ -69,7 +77,11 @@ async def drain_brokers(
 async def keep_brokers(
     session: Session, broker_ids: Sequence[int], *, apply: bool
 ) -> tuple[operation.Cancellation, list[int]]:
-    """Undoes a drain. Returns its moves in progress, and the brokers that were marked as drained."""
+    """Undoes a drain: unmarks the brokers, and cancels the moves that remove replicas from them.
+
+    Returns those moves, and the brokers that were marked as drained. Changes nothing without
+    `apply`.
+    """
     snapshot = await session.metadata.snapshot()
     kept = _with_disk(await _named(session, snapshot, broker_ids))
     marked = sorted(kept & drained_brokers(snapshot))
@@ -118,9 +130,10 @@ async def remove_broker(session: Session, broker_id: int) -> None:
 async def _await_hosting(
     metadata: Metadata, broker_ids: Collection[int], patience_s: float
 ) -> dict[int, str]:
-    """Waits until brokers host their logs of deleted topics, which no plan sees before.
+    """Waits up to `patience_s` until the brokers host their logs of topics in the trash.
 
-    Returns a topic for each broker that does not.
+    A plan sees those logs only once they are hosted. Returns, for each broker that still has
+    unhosted logs, the name of one such topic.
     """
     now_s = asyncio.get_running_loop().time
     until_s = now_s() + patience_s
@@ -137,7 +150,7 @@ async def _await_hosting(
         await asyncio.sleep(_POLL_S)
 
 
-def _left_behind(unhosted: Mapping[int, str]) -> Iterator[str]:
+def _unhosted_errors(unhosted: Mapping[int, str]) -> Iterator[str]:
     for broker_id, name in sorted(unhosted.items()):
         yield (
             f"broker {broker_id} has logs of topic {name!r}, which is in the trash and cannot be "
@@ -164,7 +177,7 @@ def _find(loads: Sequence[BrokerLoad], broker_id: int) -> BrokerLoad:
     raise no_such_broker(broker_id, (load.broker_id for load in loads))
 
 
-def _late_replicas(brokers: Sequence[BrokerLoad]) -> Iterator[str]:
+def _new_replica_errors(brokers: Sequence[BrokerLoad]) -> Iterator[str]:
     for broker in brokers:
         if broker.replicas:
             replicas = counted(broker.replicas, "replica")

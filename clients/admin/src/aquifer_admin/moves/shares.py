@@ -1,4 +1,9 @@
-"""Evens out what brokers have of something, such as replicas or leaderships."""
+"""Evens out a role, such as replica or preferred leader, among brokers.
+
+A `Draft` is a partition's planned replicas, and it is open if the plan may change it. A broker's
+share is the number of partitions in which it has the role. In a hand-over, a giver passes its role
+in one partition to a taker. A hand-over is free if it adds no work to the plan.
+"""
 
 import heapq
 import itertools
@@ -16,7 +21,13 @@ type _Pick = Callable[[int, int], Draft | None]
 
 
 class Shares(ABC):
-    """Counts the partitions in which each broker has a role. Subclasses say how the role is handed over."""
+    """Counts each broker's share, and evens the shares out. Subclasses define the hand-over.
+
+    `_total` has the shares over all topics, and `_in_topic` those within each topic. `_open` has,
+    by broker and topic, the open drafts in which the broker has the role, as an ordered set.
+    `_tolerated` has each topic's tolerated difference between shares, and `_changed` the topics
+    that must be evened out again.
+    """
 
     def __init__(self, brokers: Collection[int]) -> None:
         """`brokers` are the brokers between which roles may be handed over."""
@@ -33,7 +44,7 @@ class Shares(ABC):
 
     @abstractmethod
     def is_free(self, draft: Draft, giver: int, taker: int) -> bool:
-        """Whether that adds no work to the plan."""
+        """Whether the hand-over adds no work to the plan."""
 
     @abstractmethod
     def hand_over(self, draft: Draft, giver: int, taker: int) -> None:
@@ -48,7 +59,7 @@ class Shares(ABC):
         return 1
 
     def add(self, draft: Draft, broker_id: int) -> None:
-        """Counts a role."""
+        """Counts that a broker has the role in a draft, and offers an open draft for hand-overs."""
         self._total[broker_id] += 1
         self._in_topic[draft.topic][broker_id] += 1
         if draft.is_open:
@@ -74,9 +85,10 @@ class Shares(ABC):
         self.add(draft, taker)
 
     def even_out(self) -> None:
-        """Evens out each topic, then the totals as far as that makes no topic less even.
+        """Evens out each topic, and then the totals as far as that makes no topic less even.
 
-        Every change lowers the sum of the squared shares of a topic, or else that of the totals, so this ends.
+        The loop ends, because every hand-over lowers the sum of the squared shares of a topic, or
+        else that of the totals.
         """
         while self._changed:
             topics, self._changed = sorted(self._changed), set()
@@ -87,6 +99,12 @@ class Shares(ABC):
             self._level(self._total, 1, self._pick_anywhere())
 
     def _level(self, load: Counter[int], tolerated: int, pick: _Pick) -> None:
+        """Hands roles over until the brokers' `load` differs by at most `tolerated`, where possible.
+
+        Each pass finds a chain of hand-overs from the most loaded broker to one whose load is lower
+        by more than `tolerated`. If there is no chain, the brokers that the search reached take no
+        further part. `pick` chooses the draft for each hand-over.
+        """
         unsettled = list(self._brokers)
         while unsettled:
             unsettled.sort(key=lambda broker: (load[broker], self._total[broker], broker))
@@ -101,10 +119,10 @@ class Shares(ABC):
                 unsettled = [broker_id for broker_id in unsettled if broker_id not in reached]
 
     def _pick_in(self, topic: str) -> _Pick:
-        """Returns a chooser of drafts within a topic.
+        """Returns a function that picks a draft of `topic` for a giver to hand to a taker, or None.
 
-        It prefers free changes, and never returns to a draft that it has ruled out for a pair of
-        brokers.
+        The function prefers free hand-overs, and never returns to a draft that it has ruled out for
+        a pair of brokers.
         """
         untried: dict[tuple[int, int], list[Draft]] = {}
 
@@ -113,29 +131,37 @@ class Shares(ABC):
             return self.candidates(self._open[giver][topic], giver)
 
         def pick(giver: int, taker: int) -> Draft | None:
-            if not (held := self._open[giver].get(topic)) or taker not in takers(giver):
+            if not (giver_drafts := self._open[giver].get(topic)) or taker not in takers(giver):
                 return None
             if (giver, taker) not in untried:
-                untried[giver, taker] = sorted(held, key=lambda d: self.is_free(d, giver, taker))
+                # Free hand-overs sort last, and the list is tried from its end.
+                untried[giver, taker] = sorted(
+                    giver_drafts, key=lambda d: self.is_free(d, giver, taker)
+                )
             drafts = untried[giver, taker]
-            while drafts and not (drafts[-1] in held and self.allows(drafts[-1], giver, taker)):
+            while drafts and not (
+                drafts[-1] in giver_drafts and self.allows(drafts[-1], giver, taker)
+            ):
                 drafts.pop()
             return drafts[-1] if drafts else None
 
         return pick
 
     def _pick_anywhere(self) -> _Pick:
-        """Returns a chooser of drafts in all topics.
+        """Returns a function that picks a draft of any topic for a giver to hand to a taker, or None.
 
-        It prefers free changes, then the topic in which the giver is furthest ahead of the taker.
+        The function considers only topics in which the giver's share exceeds the taker's. It
+        prefers free hand-overs, and then the topic with the largest excess.
         """
         pick_in = cache(self._pick_in)
 
         def rank(topic: str, giver: int, taker: int) -> tuple[bool, int, str] | None:
             counts = self._in_topic[topic]
-            lead = counts[giver] - counts[taker]
-            draft = pick_in(topic)(giver, taker) if lead > 0 else None
-            return None if draft is None else (not self.is_free(draft, giver, taker), -lead, topic)
+            excess = counts[giver] - counts[taker]
+            draft = pick_in(topic)(giver, taker) if excess > 0 else None
+            return (
+                None if draft is None else (not self.is_free(draft, giver, taker), -excess, topic)
+            )
 
         @cache
         def takers(giver: int) -> Container[int]:
@@ -147,6 +173,7 @@ class Shares(ABC):
             return sorted(filter(None, (rank(topic, giver, taker) for topic in topics)))
 
         def pick(giver: int, taker: int) -> Draft | None:
+            # Hand-overs make the cached ranks stale, so the best is recomputed before it is used.
             heap = ranking(giver, taker)
             while heap:
                 topic = heap[0][2]
@@ -163,9 +190,11 @@ class Shares(ABC):
 def _chain(
     brokers: list[int], takers: Collection[int], pick: _Pick
 ) -> tuple[list[_Step], Collection[int]]:
-    """The fewest steps from the last of the brokers, which are ordered by load, to one of the takers.
+    """Searches breadth-first for hand-overs that lead from the most loaded broker to a taker.
 
-    Also returns the brokers that the search has passed. If there are no steps, none of them can give either.
+    `brokers` is in ascending order of load. Returns the shortest chain to one of `takers`, which
+    uses no draft twice, and the brokers that the search has reached. If the chain is empty, none of
+    those brokers can pass a role to one of `takers` either.
     """
     chains: dict[int, list[_Step]] = {brokers[-1]: []}
     queue = [brokers[-1]]

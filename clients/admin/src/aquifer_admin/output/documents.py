@@ -84,9 +84,14 @@ def store_check(result: storage_pb2.CheckStoreResponse) -> Document:
 
 
 def topic(described: TopicInfo) -> Document:
-    """A topic in one line. Only a diskless one has `diskless_mode`, and only a read-only copy has `link`."""
+    """Returns a topic's summary row.
+
+    Only a diskless topic has `diskless_mode`, and only a link's read-only copy has `link`. The
+    remote totals are left unknown.
+    """
     mode = diskless_mode(described.configs)
     replicas = max((len(info.replicas) for info in described.partitions), default=0)
+    # A coordinated topic has no replicas, so it shows the factor that its configs declare.
     declared = declared_factor(described.configs) if mode == "coordinator" else None
     return {
         "topic": described.name,
@@ -168,8 +173,8 @@ def partition_state(state: manager_pb2.PartitionState, manager: str) -> Document
 
 
 def task_pause(pause: TaskPause) -> Document:
-    """A pause; without a partition it covers the whole topic."""
-    where = None if isinstance(pause.target, str) else pause.target
+    """Returns the row of a pause of the manager's tasks. Without a partition, it covers the topic."""
+    where = None if isinstance(pause.target, str) else pause.target  # A string is a topic name.
     return {
         "topic": pause.topic,
         "partition": where and where.partition,
@@ -195,7 +200,7 @@ def task_state(task: manager_pb2.TaskState) -> Document:
 
 
 def task_action(action: manager_pb2.TaskAction) -> Document:
-    """An action or finding of a run."""
+    """Returns the row of an action that a manager's task took on a segment, or of its finding."""
     return {
         "action": action.action,
         "reason": action.reason,

@@ -20,7 +20,11 @@ def as_text(value: Any) -> str:
 
 
 def as_configs(configs: dict[str, str]) -> str:
-    """Formats configs, abridged if they exceed the limit, because laying out megabytes takes minutes."""
+    """Formats configs as `key=value` pairs, abridged if their total size exceeds `CONFIG_SIZE`.
+
+    Laying out megabytes of text takes minutes. The abridged form has the configs with the shortest
+    values, and truncates long keys and values.
+    """
     if sum(len(key) + len(value) for key, value in configs.items()) <= CONFIG_SIZE.most:
         return as_text(configs)
     smallest = sorted(configs.items(), key=lambda pair: len(pair[1]))[: CONFIG_COUNT.most]

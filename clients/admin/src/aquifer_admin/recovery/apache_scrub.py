@@ -1,6 +1,9 @@
-"""Compares the segments of an Apache Kafka topic with the store.
+"""Scrubs an Apache Kafka topic: compares its segments in metadata with the store.
 
-Kafka has no manager, and cannot be told to copy a segment again.
+Kafka has no manager, and cannot be told to copy a segment again, so healing only removes unwanted
+segments. A finding is a `TaskAction` whose action is `missing`, `corrupt` or `extra`. A topic
+`is_left` if its cluster has stopped tiering it and has left its segments behind. `nodes` is the
+snapshot of Aquifer's own broker nodes, and the asked cluster is the one at `--bootstrap`.
 """
 
 from collections.abc import Sequence
@@ -54,12 +57,14 @@ async def scrub_apache(
     partition: int | None,
     options: ScrubOptions,
 ) -> Scrubbed:
-    """Scrubs one partition, or all. `found` is the answer of `find_apache_topic`.
+    """Scrubs one partition or all, heals if requested, and audits the topic's offsets.
+
+    `found` is the topic, with the view of the Apache Kafka clusters in which it was found.
 
     Raises:
-        InvalidRequestError: a loss is to be accepted.
-        PreconditionError: healing needs a confirmation that the topic's own cluster has not given.
-        AquiferError: every partition failed.
+        InvalidRequestError: `--accept-loss` was given, which applies only to broker nodes.
+        PreconditionError: Healing needs a confirmation that the topic's own cluster has not given.
+        AquiferError: Every partition failed.
     """
     topic, view = found
     if options.accept_loss:
@@ -79,18 +84,18 @@ async def scrub_apache(
     findings = [finding for answer in answers for finding in answer.findings]
     if options.heal:
         findings = await _heal(session, nodes, topic, findings)
-    own = [
+    audited_clusters = [
         replace(cluster, topics=[replace(topic, logs=logs)])
         for cluster in view.clusters
         if cluster.cluster_id == topic.cluster_id
     ]
-    audit = await audit_apache(session, nodes, Apache(clusters=own), topic.name)
+    audit = await audit_apache(session, nodes, Apache(clusters=audited_clusters), topic.name)
     errors = [(log.where.partition, error) for log, error in failed]
     notices = [*view.failure_notices, *unconfirmed_notices([topic], nodes)]
     remedy = f"Restore the objects, or {_GIVE_UP}."
-    if unknown := topic.why_segments_unknown:
+    if why_unknown := topic.why_segments_unknown:
         notices.append(
-            f"Whether segments are missing or extra is unknown, because {unknown}. Only those in "
+            f"Whether segments are missing or extra is unknown, because {why_unknown}. Only those in "
             "Aquifer's store were checked."
         )
         remedy = "Restore the objects, unless Kafka has another copy of their offsets or has deleted them."
@@ -113,25 +118,32 @@ async def scrub_apache(
 async def _scrub(
     session: Session, topic: ApacheTopic, log: ApacheLog, options: ScrubOptions
 ) -> Scrubbed:
+    """Compares one partition's segments in metadata with those in the store, and changes nothing.
+
+    If the topic was left behind, all its listed segments are reported as removable, and none is
+    verified.
+    """
     where = log.where
     # The store is listed first, because a segment is in metadata before it has objects.
     prefix = f"{where.topic}-{where.topic_id}/{where.partition}/"
     manifests = [
         segment async for segment in session.storage.stored_segments(prefix, options.timeout_s)
     ]
-    stored = [manifest.metadata for manifest in manifests]
+    in_store = [manifest.metadata for manifest in manifests]
     if topic.why_segments_unknown:
-        return await _verify_stored(session, log, stored, options)
-    listed = await session.metadata.segments(where)
-    known = {segment.segment_id.id for segment in listed}
+        return await _verify_stored(session, log, in_store, options)
+    in_metadata = await session.metadata.segments(where)
+    metadata_ids = {segment.segment_id.id for segment in in_metadata}
     findings = [
-        await _extra(session, segment) for segment in stored if segment.segment_id.id not in known
+        await _extra(session, segment)
+        for segment in in_store
+        if segment.segment_id.id not in metadata_ids
     ]
-    checked = [segment for segment in listed if segment.state == FINISHED]
+    to_verify = [segment for segment in in_metadata if segment.state == FINISHED]
     if topic.is_left:
-        checked = []
-        findings += [_removable(segment, _PARTITION_DELETED) for segment in listed]
-    outcomes = await verify_segments(session, checked, lambda *_: None, shallow=options.shallow)
+        to_verify = []
+        findings += [_removable(segment, _PARTITION_DELETED) for segment in in_metadata]
+    outcomes = await verify_segments(session, to_verify, lambda *_: None, shallow=options.shallow)
     findings += [await _damaged(session, result) for result in outcomes.results if result.findings]
     return Scrubbed(
         findings=[(where.partition, finding) for finding in findings if finding is not None],
@@ -147,7 +159,11 @@ async def _verify_stored(
     stored: Sequence[RemoteLogSegmentMetadata],
     options: ScrubOptions,
 ) -> Scrubbed:
-    """Verifies segments without their metadata. One whose manifest has gone meanwhile was deleted by Kafka."""
+    """Verifies the stored segments of a topic whose segments metadata does not keep.
+
+    A segment whose manifest has vanished since the listing was deleted by Kafka, and is not
+    reported.
+    """
     outcomes = await verify_segments(session, stored, lambda *_: None, shallow=options.shallow)
     findings = [await _damaged(session, result) for result in outcomes.results if result.findings]
     number = log.where.partition
@@ -163,6 +179,7 @@ async def _verify_stored(
 
 
 async def _damaged(session: Session, verified: Verified) -> TaskAction:
+    """Returns the finding for a segment that failed verification: `missing` or `corrupt`."""
     first = verified.findings[0]
     action, reason = "corrupt", f"CHECKSUM_MISMATCH {first.part}"
     with suppress(CorruptDataError, PreconditionError):
@@ -172,8 +189,11 @@ async def _damaged(session: Session, verified: Verified) -> TaskAction:
 
 
 async def _extra(session: Session, segment: RemoteLogSegmentMetadata) -> TaskAction | None:
-    """Returns the finding for a stored segment that metadata does not list; None if it was added or
-    deleted meanwhile.
+    """Returns the finding for a stored segment that metadata did not list.
+
+    The segment is removable if metadata has recorded its deletion. Otherwise it may be the only
+    copy of its records. Returns None if it was added to metadata, or deleted from the store,
+    meanwhile.
     """
     events = await session.metadata.segment_history(segment.segment_id)
     if events and events[-1].to_state != _DELETED:
@@ -204,45 +224,53 @@ async def _heal(
     topic: ApacheTopic,
     findings: Sequence[tuple[int, TaskAction]],
 ) -> list[tuple[int, TaskAction]]:
-    """Removes what is proven unwanted.
+    """Deletes the segments of the removable findings, and returns all findings with those marked.
 
-    Newest first, so that Kafka finds no hole if it tiers the topic again meanwhile.
+    It works from the last finding to the first, newest segment first, so that Kafka finds no hole
+    if it tiers the topic again meanwhile. A segment that metadata still lists is deleted only if
+    Kafka has confirmed within `_PROOF_MS` that the topic is no longer tiered.
     """
-    checked_ms = None
+    confirmed_ms = None
     for _, finding in reversed(findings):
         if finding.remedy != _REMOVE:
             continue
         now_ms, segment = SystemClock().now_ms(), segment_metadata_from_pb(finding.segment)
-        is_listed = finding.reason == _PARTITION_DELETED
-        if is_listed and (checked_ms is None or not 0 <= now_ms - checked_ms < _PROOF_MS):
+        is_in_metadata = finding.reason == _PARTITION_DELETED
+        if is_in_metadata and (confirmed_ms is None or not 0 <= now_ms - confirmed_ms < _PROOF_MS):
             await _require_unwanted(session, nodes, topic)
-            checked_ms = SystemClock().now_ms()
-        if is_listed:
+            confirmed_ms = SystemClock().now_ms()
+        if is_in_metadata:
             if await is_of_another_plugin(session, segment):
                 finding.detail = (
                     "another plugin wrote it; delete its objects from that plugin's bucket"
                 )
             await _set_state(session, segment, _DELETING)
         await session.storage.delete_segment(segment)
-        if is_listed:
+        if is_in_metadata:
             await _set_state(session, segment, _DELETED)
         finding.healed = True
     return list(findings)
 
 
 async def _require_unwanted(session: Session, nodes: Snapshot, topic: ApacheTopic) -> None:
-    """Raises unless the topic's own cluster confirms that the topic is deleted or no longer tiered."""
+    """Raises unless the topic's own cluster confirms that it is deleted or no longer tiered.
+
+    A deletion must be confirmed by every live broker.
+    """
     view = await read_apache(session, nodes, topic.name, logs=False)
-    owned = view.asked.topics if view.asked and view.asked.cluster_id == topic.cluster_id else ()
-    if now := next(
-        (other for other in owned if other.topic_id == topic.topic_id and other.is_left), None
+    cluster_topics = (
+        view.asked.topics if view.asked and view.asked.cluster_id == topic.cluster_id else ()
+    )
+    if left_topic := next(
+        (other for other in cluster_topics if other.topic_id == topic.topic_id and other.is_left),
+        None,
     ):
         async with connect_to_apache(session, nodes) as kafka:
             is_owner = kafka is not None and kafka.cluster_id == topic.cluster_id
             if (
                 kafka
                 and is_owner
-                and (not now.is_gone or await is_unknown_to_all(kafka, topic.topic_id))
+                and (not left_topic.is_gone or await is_unknown_to_all(kafka, topic.topic_id))
             ):
                 return
     raise view.problem or PreconditionError(

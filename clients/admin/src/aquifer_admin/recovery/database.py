@@ -29,8 +29,13 @@ async def record_trashed_ends(clients: Clients) -> set[str]:
 
 
 def _trashed_end(totals: Sequence[TrashedSegments]) -> TrashedEnd:
-    """Merges a partition's totals, of which the trash has one for each reason."""
+    """Returns where a partition's segments in the trash end, and how long they are kept.
+
+    `totals` has one summary of the partition's segments for each reason of deletion.
+    """
     deleted_ms = max(each.last_deleted_ms for each in totals)
+    # `kept_until_ms` is the deadline of the first deleted segment. The same grace period is applied
+    # to the last one.
     until_ms = max(
         each.last_deleted_ms + each.kept_until_ms - each.first_deleted_ms for each in totals
     )
@@ -45,10 +50,15 @@ def _trashed_end(totals: Sequence[TrashedSegments]) -> TrashedEnd:
 async def restore_kept_starts(
     clients: Clients, cluster_id: str, trashed_ids: Iterable[str]
 ) -> None:
-    """Restores the fates of deleted records, also for these topics, of which only the trash may have something."""
+    """Restores the kept starts of all partitions from the bucket's copies of them.
+
+    A kept start is the offset below which deleted records are erased. `trashed_ids` names topics to
+    include even if the database does not know them, because the trash has some of their data.
+    """
     trashed = sorted(trashed_ids)
     async with clients.storage.get_kept_start_copies.within(_LISTING_S).open() as copies:
         async for copy in copies:
+            # `or 1` sends each copy at least once, even without trashed topics.
             for first in range(0, len(trashed) or 1, _AT_A_CALL):
                 await clients.metadata.restore_kept_starts(
                     page=copy.page,
@@ -58,12 +68,16 @@ async def restore_kept_starts(
 
 
 async def record_restored_topics(metadata: Metadata, holdings: Holdings, cluster_id: str) -> None:
-    """Lets read replicas serve the restored topics of an Apache Kafka that shares the database of a
+    """Lets read replicas serve the topics of Apache Kafka that were restored from the trash.
+
+    This covers an Apache Kafka cluster with the id `cluster_id` that shares the database of a
     restored cluster.
     """
     owner = SegmentOwner(cluster_id=cluster_id, external=True)
-    if own := [each for each in holdings.restored if owner in holdings.owners[each.topic_id]]:
-        await metadata.complete_segment_rebuild(restored_topics=own)
+    if kafka_topics := [
+        topic for topic in holdings.restored if owner in holdings.owners[topic.topic_id]
+    ]:
+        await metadata.complete_segment_rebuild(restored_topics=kafka_topics)
 
 
 async def complete_segment_rebuild(metadata: Metadata, holdings: Holdings) -> None:

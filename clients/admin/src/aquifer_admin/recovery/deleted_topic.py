@@ -46,11 +46,13 @@ _POLLS: Final = Backoff.between(0.1, 2.0)
 
 
 def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
-    """Returns the deleted topic that a restore without a new name means.
+    """Returns the deleted topic to restore under its old name.
+
+    `trash` holds what was deleted under `name`, and `topic_id` chooses among several topics.
 
     Raises:
-        RemoteResourceNotFoundError: The trash has none.
-        InvalidRequestError: The trash has several.
+        RemoteResourceNotFoundError: No deleted topic matches.
+        InvalidRequestError: Several deleted topics match.
     """
     matches = [topic for topic in trash.topics if topic_id in (None, topic.topic_id)]
     if matches[1:]:
@@ -72,11 +74,17 @@ def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
 
 
 def crowding_text(snapshot: Snapshot, deleted: DeletedTopic) -> str | None:
-    """Returns a warning if a broker has had no room for a deleted topic, because a restored one is
-    copied there regardless.
+    """Returns a warning if a replica of the deleted topic is offline, and otherwise None.
+
+    That replica's broker has no room for the topic or a failed disk, and a restored topic is copied
+    there regardless.
     """
     topic = snapshot.hosted(KafkaUuid.parse(deleted.topic_id))
-    offline = [number for e in topic.partitions for number in e.offline_replicas] if topic else []
+    offline = (
+        [broker_id for info in topic.partitions for broker_id in info.offline_replicas]
+        if topic
+        else []
+    )
     text = (
         f"Broker {min(offline, default=0)} has no room for {deleted.topic}, or a failed disk. The "
         "restored topic can fill that disk, and take its live topics offline."
@@ -114,16 +122,16 @@ async def restore_topic(
 
 
 async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[str]:
-    """Checks the consumers of a name that another topic has had.
+    """Checks that no group is consuming another topic that has had the name of the restored one.
 
-    A running one would go on at its position in that topic.
+    A running consumer would continue in the restored topic at its position in the other topic.
 
     Returns:
-        The groups that have offsets there and no members. Consumers that assign partitions
-        themselves may still be running.
+        The groups that have offsets under the name and no members. Consumers that assign partitions
+            themselves may still be running.
 
     Raises:
-        PreconditionError: A group that reads the name has members, or may have.
+        PreconditionError: A group that reads the name has members, or may have some.
     """
     groups = (await find_group_clusters(session, snapshot)).nodes
     if groups is None or not (ids := await groups.ids()):
@@ -159,30 +167,39 @@ async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[
 async def audit_once_served(
     session: Session, name: str, topic_id: str
 ) -> tuple[list[Finding], list[int]]:
-    """Audits a restored topic, and returns the findings and the partitions that could not be audited.
+    """Waits until a restored topic has leaders, and audits its offsets.
 
-    The audit passes over a partition without a leader, and a broker notices that a log is gone only when it opens it.
-    So an audit counts only for the partitions that had the same leader before and after it.
+    Returns the findings and the partitions that could not be audited. The audit skips a partition
+    without a leader, and a broker notices that a log is gone only when it opens the log. An audit
+    therefore counts only for partitions that had the same leader before and after it, and is
+    repeated if leaders changed.
     """
     state = await session.metadata.describe_recovery()
     for _ in range(_AUDIT_ATTEMPTS):
-        before = await _await_leaders(session, topic_id)
+        epochs_before = await _await_leaders(session, topic_id)
         findings = await audit_returned_topic(session, name, state)
-        after = await _leader_epochs(session, topic_id)
-        if after == before or None in before.values():
+        epochs_after = await _leader_epochs(session, topic_id)
+        if epochs_after == epochs_before or None in epochs_before.values():
             break
-    return findings, [n for n, epoch in before.items() if epoch is None or after.get(n) != epoch]
+    return findings, [
+        partition
+        for partition, epoch in epochs_before.items()
+        if epoch is None or epochs_after.get(partition) != epoch
+    ]
 
 
 async def _await_leaders(session: Session, topic_id: str) -> dict[int, int | None]:
-    """Returns the result of `_leader_epochs` once all partitions serve, or after a while."""
+    """Waits up to `_LEADERS_S` until every partition of a topic has a serving leader.
+
+    Returns the leader epoch of each partition, or None for one that still has no such leader.
+    """
     now_s = asyncio.get_running_loop().time
-    deadline_s, turn = now_s() + _LEADERS_S, 0
+    deadline_s, attempt = now_s() + _LEADERS_S, 0
     while True:
         epochs = await _leader_epochs(session, topic_id)
         if None not in epochs.values() or now_s() > deadline_s:
             return epochs
-        await asyncio.sleep(_POLLS.delay_s(turn := turn + 1))
+        await asyncio.sleep(_POLLS.delay_s(attempt := attempt + 1))
 
 
 async def _leader_epochs(session: Session, topic_id: str) -> dict[int, int | None]:
@@ -198,7 +215,11 @@ async def _leader_epochs(session: Session, topic_id: str) -> dict[int, int | Non
 
 
 async def find_losses(session: Session, topic_id: KafkaUuid) -> AsyncIterator[str]:
-    """Yields a clause for each kind of record that a restored topic lacks, which an audit learns only from a reader."""
+    """Yields a clause for each kind of loss in a restored topic.
+
+    The kinds are accepted gaps, missing WAL files and missing segments. The store is checked
+    directly, because an audit learns of missing objects only after a reader has asked for them.
+    """
     snapshot = await session.metadata.snapshot()
     if (topic := snapshot.hosted(topic_id)) is None:
         return
@@ -206,7 +227,7 @@ async def find_losses(session: Session, topic_id: KafkaUuid) -> AsyncIterator[st
     if gaps := [gap for gap in topic.gaps if gap.accepted]:
         yield f"it lacks {_ranges(gaps)}, whose loss was accepted; consumers skip them"
     try:
-        # Files first, because their records move to segments.
+        # WAL files are checked before segments, because records move from the files to segments.
         if may_have_placeholders(topic.configs):
             losses = TopicLosses(session, snapshot, topic, partitions_of(topic))
             if files := await losses.damaged_files(shallow=True):
@@ -224,30 +245,33 @@ async def find_losses(session: Session, topic_id: KafkaUuid) -> AsyncIterator[st
 
 
 async def _not_stored(session: Session, snapshot: Snapshot, topic: TopicInfo) -> list[Gap]:
-    """Returns the tiered offsets that no whole segment has.
+    """Returns the tiered offsets that are in no complete stored segment and in no accepted gap.
 
-    It asks the leaders, because only they read the metadata topic.
+    The tiered ranges come from the leaders, because only they read the metadata topic.
     """
     logs = await describe_leaders(session, snapshot, partitions_of(topic))
     if len(logs) < len(topic.partitions):
         raise UnavailableError("a partition's leader does not answer")
-    held = defaultdict[int, list[range]](list)
+    accounted_for = defaultdict[int, list[range]](list)
     for gap in topic.gaps:
-        held[gap.partition] += [gap.offsets] if gap.accepted else []
+        accounted_for[gap.partition] += [gap.offsets] if gap.accepted else []
     listing = session.storage.list_stored_segments.within(WHOLE_TRASH_S)
     async with listing.open(prefix=f"{topic.name}-{topic.topic_id}/", in_bulk=True) as pages:
         async for page in pages:
             for stored in (each.segment for each in page.batch or [page]):
                 if not stored.missing_keys:
                     offsets = range(stored.metadata.start_offset, stored.metadata.end_offset + 1)
-                    held[stored.metadata.segment_id.topic_id_partition.partition].append(offsets)
+                    accounted_for[stored.metadata.segment_id.topic_id_partition.partition].append(
+                        offsets
+                    )
     missing = []
     for where, log in logs.items():
         tiered = range(
             log.log_start_offset, max(log.local_log_start_offset, log.highest_remote_offset + 1)
         )
         missing += [
-            Gap(where.partition, e.start, e.stop) for e in without([tiered], held[where.partition])
+            Gap(where.partition, lacking.start, lacking.stop)
+            for lacking in without([tiered], accounted_for[where.partition])
         ]
     return missing
 

@@ -57,10 +57,14 @@ class Confirmation:
 async def confirm(
     session: Session, topic: str | None, *, write: bool, ask: Callable[[str], None] | None = None
 ) -> Confirmation:
-    """Previews the paused topics, or one. With `write`, resumes those whose partitions could all be previewed.
+    """Previews what retention would delete from the topics whose expiration is paused.
+
+    `topic` limits that to one topic. With `write`, it also resumes the expiration of each topic
+    whose partitions could all be previewed.
 
     Args:
-        ask: Is called with a warning before records are deleted, and raises to prevent the deletion.
+        ask: Is called with a warning before records are deleted, and raises to prevent the
+            deletion.
     """
     snapshot = await session.metadata.snapshot()
     named = snapshot.topics if topic is None else [topic_in(snapshot, topic)]
@@ -72,26 +76,32 @@ async def confirm(
     )
     failed = {partition.topic for partition in partitions if partition.error}
     resumed = [info.name for info in paused if write and info.name not in failed]
-    losing = [
+    losing_partitions = [
         partition for partition in partitions if partition.topic in resumed and partition.records
     ]
-    if ask and losing:
+    if ask and losing_partitions:
         records, topics = (
-            sum(partition.records or 0 for partition in losing),
-            {partition.topic for partition in losing},
+            sum(partition.records or 0 for partition in losing_partitions),
+            {partition.topic for partition in losing_partitions},
         )
-        losers = [info for info in paused if info.name in topics]
-        kept_ms = await in_parallel(records_keep_ms(session, info) for info in losers)
-        final = [info.name for info, keep_ms in zip(losers, kept_ms, strict=True) if not keep_ms]
+        losing_topics = [info for info in paused if info.name in topics]
+        trash_periods_ms = await in_parallel(
+            records_keep_ms(session, info) for info in losing_topics
+        )
+        without_trash = [
+            info.name
+            for info, keep_ms in zip(losing_topics, trash_periods_ms, strict=True)
+            if not keep_ms
+        ]
         ask(
             (
                 f"Retention deletes {counted(records, 'record')} of "
                 f"{counted(len(topics), 'topic')} now, such as {min(topics)}. "
             )
             + (
-                f"That cannot be undone in {counted(len(final), 'topic')}, such as {min(final)}."
-                if final
-                else f"They stay in the trash for {as_duration(min(kept_ms))}."
+                f"That cannot be undone in {counted(len(without_trash), 'topic')}, such as {min(without_trash)}."
+                if without_trash
+                else f"They stay in the trash for {as_duration(min(trash_periods_ms))}."
             )
         )
     for name in resumed:
@@ -107,7 +117,10 @@ async def confirm(
 async def _preview(
     session: Session, snapshot: Snapshot, topic: TopicInfo, partition: PartitionInfo
 ) -> Expiring:
-    """Asks the leader and its manager what they would delete now. A failure is returned as `error`."""
+    """Returns what retention would delete from a partition now, locally and in the bucket.
+
+    It asks the partition's leader and manager. A failure is returned in `error`.
+    """
     where = topic.id_of(partition.partition)
     addresses = {broker.broker_id: broker.broker_log_address for broker in snapshot.brokers}
     try:
@@ -118,7 +131,8 @@ async def _preview(
         if is_true(topic.configs, REMOTE_STORAGE_ENABLE):
             manager, _ = await find_manager(session, where)
             expired = await manager.preview_expiration(where)
-            # A replaced segment goes only once its records are seen in others, so retention takes nothing with it.
+            # A segment that a rewrite replaced is deleted only once its records are found in other
+            # segments, so its deletion loses no records.
             remote = [segment for segment in expired if segment.broker_id != REPLACED_BROKER_ID]
     except AquiferError as error:
         return Expiring(topic=topic.name, partition=partition.partition, error=error.message)

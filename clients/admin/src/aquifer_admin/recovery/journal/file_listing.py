@@ -44,12 +44,12 @@ class FileListing(Mapping[WalFileId, WalFile]):
         self._database.close()
 
     async def add(self, files: AsyncIterable[WalFile]) -> None:
-        """Takes the files of a listing."""
+        """Adds the files of a listing."""
         async for file in files:
             self.add_file(file)
 
     def add_file(self, file: WalFile) -> None:
-        """Takes one file."""
+        """Adds one file."""
         values = (*file.id, file.size_bytes, file.created_ms)
         self._database.execute("INSERT OR REPLACE INTO file VALUES (?, ?, ?, ?, ?, ?)", values)
 
