@@ -44,20 +44,26 @@ _EXIT_CONFIGURATION: Final = 2
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
-    """Runs a broker node, or a unit of them; exit code 0 after a clean stop, 2 with one line for an invalid
-    configuration, 1 otherwise.
+    """Runs a broker node, or with `--workers` a *unit* of stateless brokers in forked processes.
+
+    It exits with 0 after a clean stop, with 2 and a one-line message for an invalid configuration,
+    with 130 on `KeyboardInterrupt`, and with 1 after any other failure.
     """
     parser = _parser()
-    arguments, others = parser.parse_known_args(argv)
-    if others:
-        # argparse would quote them, and one may be the value of an override.
-        shown = (word.partition("=")[0] if word.startswith("--") else HIDDEN for word in others)
+    arguments, unrecognized = parser.parse_known_args(argv)
+    if unrecognized:
+        # argparse's own error would quote these words, and one may be an override's secret value.
+        shown = (
+            word.partition("=")[0] if word.startswith("--") else HIDDEN for word in unrecognized
+        )
         parser.error(one_line(f"unrecognized arguments: {' '.join(shown)}"))
     keep_freed_memory()
-    speaker = _NAME
+    error_prefix = _NAME
     try:
-        given = {key: vars(arguments)[key] for key in (READ_REPLICA_OF, REPLICA_TOPICS, WORKERS)}
-        flags = (f"{key}={value}" for key, value in given.items() if value is not None)
+        flag_values = {
+            key: vars(arguments)[key] for key in (READ_REPLICA_OF, REPLICA_TOPICS, WORKERS)
+        }
+        flags = (f"{key}={value}" for key, value in flag_values.items() if value is not None)
         config = load_broker_config(arguments.properties, [*arguments.override, *flags])
         keep_files_private()
         check_plugins(config)
@@ -66,22 +72,27 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         configure_logging(log, _NAME)
         instance_id, heartbeat = None if config.is_stateless else f"broker-{config.node_id}", None
         if config.workers > 1:
+            # Only the workers return from this call. The parent exits in it.
             config, instance_id, heartbeat = fork_workers(config)
-            speaker = f"{_NAME}: worker {heartbeat.number}"
+            error_prefix = f"{_NAME}: worker {heartbeat.number}"
             configure_logging(log, _NAME, worker=heartbeat.number)
         settings = TelemetrySettings(
             otlp_endpoint=config.telemetry_endpoint, instance_id=instance_id
         )
-        source = config.read_replica_of
-        service_name = _READ_REPLICA_NAME if source else _NAME
+        source_cluster = config.read_replica_of
+        service_name = _READ_REPLICA_NAME if source_cluster else _NAME
         with (
-            telemetry(settings, service_name, {READ_REPLICA_OF: source} if source else None),
+            telemetry(
+                settings,
+                service_name,
+                {READ_REPLICA_OF: source_cluster} if source_cluster else None,
+            ),
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
             runner.run(_serve(config, heartbeat))
     except InvalidConfigurationError as error:
         # One write, so that the lines of several workers do not mix.
-        print(f"{speaker}: {one_line(error.message)}\n", end="", file=sys.stderr)
+        print(f"{error_prefix}: {one_line(error.message)}\n", end="", file=sys.stderr)
         sys.exit(_EXIT_CONFIGURATION)
     except KeyboardInterrupt:
         sys.exit(130)
@@ -113,6 +124,11 @@ def _parser() -> argparse.ArgumentParser:
 
 
 async def _serve(config: BrokerConfig, heartbeat: Heartbeat | None) -> None:
+    """Runs a broker node until it stops.
+
+    `heartbeat` is given if the node is one of several worker processes (a unit). The worker then
+    reports through it that it is alive, and whether it is ready.
+    """
     log_unhandled(asyncio.get_running_loop())
     if heartbeat is None:
         await _run_until_stopped(BrokerNode(config), is_worker=False)
@@ -127,20 +143,25 @@ async def _serve(config: BrokerConfig, heartbeat: Heartbeat | None) -> None:
 
 
 async def _run_until_stopped(node: BrokerNode, *, is_worker: bool) -> None:
-    starting = asyncio.current_task()
-    assert starting is not None
-    asked = False
+    """Starts `node`, and serves until a signal or the node itself asks for a stop.
+
+    The first SIGTERM or SIGINT starts a graceful stop, and a second skips the grace period. In a
+    worker process, SIGINT skips it instead. If the node stopped because of a fault, that is raised.
+    """
+    main_task = asyncio.current_task()
+    assert main_task is not None
+    is_signalled = False
 
     def stop(number: signal.Signals) -> None:
-        nonlocal asked
-        # A broker that still waits for its view has nothing to drain.
-        if not serving and not asked:
-            starting.cancel()
-        # A service manager may send SIGTERM to every process, so a worker gets that twice.
-        is_second = number == signal.SIGINT if is_worker else asked
-        if is_second:
+        nonlocal is_signalled
+        # A broker that still waits for its view of the cluster has no clients to drain.
+        if not serving and not is_signalled:
+            main_task.cancel()
+        # A service manager may send SIGTERM to every process, so a worker may get it twice.
+        skips_grace = number == signal.SIGINT if is_worker else is_signalled
+        if skips_grace:
             node.skip_grace.set()
-        asked = True
+        is_signalled = True
         node.stopping.set()
 
     serving = False
@@ -149,7 +170,8 @@ async def _run_until_stopped(node: BrokerNode, *, is_worker: bool) -> None:
     try:
         async with node:
             serving = True
-            # A full garbage collection blocks all requests for tens of milliseconds.
+            # A full garbage collection blocks all requests for tens of milliseconds, so the
+            # objects of the start-up are frozen out of later collections.
             gc.collect()
             gc.freeze()
             with collecting_at_intervals():
@@ -166,9 +188,9 @@ async def _run_until_stopped(node: BrokerNode, *, is_worker: bool) -> None:
                 " or lower diskless.cache.bytes, and start the broker again"
             )
     except asyncio.CancelledError:
-        if not asked:
+        if not is_signalled:
             raise
-        starting.uncancel()
+        main_task.uncancel()
 
 
 if __name__ == "__main__":

@@ -26,14 +26,14 @@ def https_context(certificate: Path, key: Path) -> ssl.SSLContext:
         context.load_cert_chain(certificate, key, password="")
         return context
 
-    loaded, context = files.material, load()
+    loaded_material, context = files.material, load()
 
     def newest() -> ssl.SSLContext:
-        nonlocal loaded, context
-        if (material := files.current()) is not loaded:
-            # If the files have changed again, the next connection retries.
+        nonlocal loaded_material, context
+        if (material := files.current()) is not loaded_material:
+            # Loading fails if the files have changed again. The next connection then retries.
             with suppress(OSError):
-                loaded, context = material, load()
+                loaded_material, context = material, load()
         return context
 
     return ReloadingContext(newest)

@@ -34,25 +34,32 @@ class Plot:
 
 
 def plots_of(points: Sequence[Point]) -> list[Plot]:
-    """Returns the overview's plots. A young cluster gets a shorter span than the hour, so that it fills them."""
+    """Returns the overview's plots of `points`, which are oldest first.
+
+    A young cluster gets a shorter span than the hour, so that its lines fill the plots.
+    """
     if not points:
         return []
     known_ms = points[-1].end_ms - points[0].end_ms
     span_ms = next((span_ms for span_ms in _SPANS_MS if known_ms <= span_ms), HOUR_MS)
-    places = [WIDTH * (1 - (points[-1].end_ms - point.end_ms) / span_ms) for point in points]
+    x_positions = [WIDTH * (1 - (points[-1].end_ms - point.end_ms) / span_ms) for point in points]
 
-    def plot(title: str, fields: Mapping[str, str], text: Callable[[float], str]) -> Plot:
-        series = {name: [getattr(point, key) for point in points] for name, key in fields.items()}
+    def plot(title: str, fields: Mapping[str, str], format_value: Callable[[float], str]) -> Plot:
+        """Builds a plot. `fields` maps each line's name to the field of `Point` that it shows."""
+        series = {
+            name: [getattr(point, field_name) for point in points]
+            for name, field_name in fields.items()
+        }
         highest = max(value or 0 for values in series.values() for value in values)
         lines = [
             Line(
                 name=name,
-                path=_path(places, values, highest),
-                latest="-" if values[-1] is None else text(values[-1]),
+                path=_path(x_positions, values, highest),
+                latest="-" if values[-1] is None else format_value(values[-1]),
             )
             for name, values in series.items()
         ]
-        return Plot(title=title, highest=text(highest), span_ms=span_ms, lines=lines)
+        return Plot(title=title, highest=format_value(highest), span_ms=span_ms, lines=lines)
 
     return [
         plot(
@@ -63,14 +70,18 @@ def plots_of(points: Sequence[Point]) -> list[Plot]:
         plot(
             "Time to an acknowledgement",
             {"Median": "median_ms", "99th percentile": "p99_ms"},
-            lambda ms: f"{ms:,.{int(ms < 10)}f} ms",
+            lambda ms: f"{ms:,.{int(ms < 10)}f} ms",  # One decimal below 10 ms, and else none.
         ),
         plot("PUTs of WAL files", {"All brokers": "puts_per_s"}, lambda rate: f"{rate:,.1f}/s"),
     ]
 
 
 def _path(places: Sequence[float], values: Sequence[float | None], highest: float) -> str:
-    """An unknown value breaks the line. A single value between two such breaks is a dot."""
+    """Returns the SVG path of `values` at the x positions `places`, with `highest` at the top.
+
+    An unknown value breaks the line. Each piece ends with `h0`, a step of no length, so that a
+    piece with a single value is drawn as a dot.
+    """
     parts = []
     for is_known, run in groupby(zip(places, values, strict=True), lambda at: at[1] is not None):
         if is_known:

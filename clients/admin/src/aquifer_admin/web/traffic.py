@@ -1,6 +1,10 @@
 """Current write rates, from the growth of the logs between the console's readings.
 
 The readings are those that pages ask for anyway, so a console that nobody looks at adds no load.
+
+A *mark* is one partition's end offset and size at one moment. A *sample* holds the marks of a
+topic's partitions at one reading. A rate compares the current mark with the oldest one kept, the
+*baseline*.
 """
 
 from array import array
@@ -75,37 +79,43 @@ class TrafficMeter:
         now_ms: int,
         report_ages_ms: Mapping[str | None, Mapping[int, int]],
     ) -> Traffic:
-        """Compares a reading of all topics with the earlier ones, and remembers it.
+        """Returns the topics' write rates since their earlier samples, and keeps new samples.
+
+        A topic is pending until each partition whose log is known has a baseline that is old
+        enough.
 
         Args:
-            report_ages_ms: by Apache Kafka cluster and broker, where the offsets come from periodic reports.
+            report_ages_ms: the age of each broker's last report, by Apache Kafka cluster and broker
+                id. It has only the clusters whose offsets come from those reports.
         """
-        kept, rates, pending = {}, {}, set()
+        kept_samples, rates, pending = {}, {}, set()
         for topic in topics:
-            samples = kept[topic.topic_id] = self._recent(topic, now_ms)
+            samples = kept_samples[topic.topic_id] = self._recent(topic, now_ms)
             ages_ms = report_ages_ms.get(topic.kafka_cluster_id, {})
             marks = [_mark(partition, now_ms, ages_ms) for partition in topic.partitions]
-            measured = [
+            partition_rates = [
                 _rate(topic.partitions[index], _baseline(samples, index), mark)
                 for index, mark in enumerate(marks)
                 if mark is not _UNKNOWN
             ]
-            if not measured:
+            if not partition_rates:
                 continue
-            if is_pending := not all(measured):
+            if is_pending := not all(partition_rates):
                 pending.add(topic.topic_id)
             else:
-                rates[topic.topic_id] = _total(filter(None, measured))
+                rates[topic.topic_id] = _total(filter(None, partition_rates))
             if is_pending or now_ms - samples[-1].at_ms >= _SAMPLE_DISTANCE_MS:
                 samples.append(_Sample.of(now_ms, marks))
-        self._samples, self._last_ms = kept, now_ms
+        self._samples, self._last_ms = kept_samples, now_ms
         total = _total(rates.values()) if rates else None
         return Traffic(topics=rates, pending=pending, total=total)
 
     def _recent(self, topic: TopicExtents, now_ms: int) -> list[_Sample]:
-        """Returns the samples from the last one that is a window old.
+        """Returns the topic's samples that are still of use, oldest first.
 
-        A topic that has begun since the last reading was empty then.
+        They start with the newest one that is at least `_WINDOW_MS` old, if there is one, and none
+        is older than `_LONGEST_WINDOW_MS`. A topic that has begun since the last reading gets a
+        sample that shows it empty at that time.
         """
         samples = self._samples.get(topic.topic_id, [])
         if not samples and self._last_ms is not None and _began_after(topic, self._last_ms):
@@ -118,9 +128,10 @@ class TrafficMeter:
 
 
 def _began_after(topic: TopicExtents, at_ms: int) -> bool:
-    """Whether all records are newer.
+    """Whether all of the topic's records were written since `at_ms`.
 
-    A topic also appears with old ones, as when it is restored or Kafka begins to tier it.
+    A topic that is new to the console may have old records, as when it is restored or Kafka begins
+    to tier it.
     """
     return all(
         partition.log is not None
@@ -131,6 +142,10 @@ def _began_after(topic: TopicExtents, at_ms: int) -> bool:
 
 
 def _mark(partition: PartitionExtents, now_ms: int, ages_ms: Mapping[int, int]) -> _Mark:
+    """Returns the partition's current mark, or `_UNKNOWN` if no broker describes its log.
+
+    The mark is backdated by the age of the leader's report, if `ages_ms` has one for that broker.
+    """
     if (log := partition.log) is None:
         return _UNKNOWN
     at_ms = now_ms - (0 if partition.leader is None else ages_ms.get(partition.leader, 0))
@@ -149,9 +164,11 @@ def _baseline(samples: Sequence[_Sample], index: int) -> _Mark | None:
 
 
 def _rate(partition: PartitionExtents, old: _Mark | None, new: _Mark) -> Rate | None:
-    """The bytes are exact unless segments have left the local log meanwhile.
+    """Returns a partition's write rate between two marks, or None if `old` is missing or too recent.
 
-    Then the records count at their average size.
+    The bytes are exact if both marks measure the size from the same offset. If segments have left
+    the local log meanwhile, the new records count at the average size of those in the local log or,
+    failing that, of all retained records.
     """
     if old is None or (window_ms := new.at_ms - old.at_ms) < _SHORTEST_WINDOW_MS:
         return None
@@ -163,8 +180,8 @@ def _rate(partition: PartitionExtents, old: _Mark | None, new: _Mark) -> Rate | 
     elif new.size_bytes and new.end_offset > new.sized_from:
         size_bytes = records * new.size_bytes / (new.end_offset - new.sized_from)
     else:
-        retained = max(1, partition.end_offset - partition.start_offset)
-        size_bytes = records * partition.retained_bytes / retained
+        retained_records = max(1, partition.end_offset - partition.start_offset)
+        size_bytes = records * partition.retained_bytes / retained_records
     return Rate(
         records_per_s=1000 * records / window_ms,
         bytes_per_s=1000 * size_bytes / window_ms,

@@ -59,7 +59,7 @@ async def start_components(
 
     Args:
         base: the configuration, cluster view, metadata client and logs, which already exist.
-        plugins: the clients of remote storage; None if that is off.
+        plugins: the RSM's and the RLMM's classes; None if remote storage is off.
         incarnation: identifies this run of the process to other brokers.
     """
     enter = starting.enter_async_context

@@ -1,4 +1,7 @@
-"""Builds the components of every broker, whether or not it has tiered storage."""
+"""Builds the components of every broker, whether or not it has tiered storage.
+
+`starting` is the broker's exit stack, which stops what is entered on it.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
@@ -48,7 +51,8 @@ class Foundation:
     """What exists once the log dirs are open, and all later components are built from.
 
     Attributes:
-        metadata_channel: It presents the database position. None if `metadata` is not the service.
+        metadata_channel: The channel to the metadata service, whose calls carry the database
+            position. None if `metadata` is not that service.
         is_ready: The broker's answer to a health check.
     """
 
@@ -81,7 +85,11 @@ class Coordinators:
 async def start_declarations(
     starting: AsyncExitStack, channel: Channel | None, config: BrokerConfig
 ) -> Declare:
-    """Starts the loop that tells the audit of the records that this broker deletes."""
+    """Starts the loop that tells the audit which records this broker deletes.
+
+    It returns the function with which logs declare a new start offset. Without a `channel` to the
+    metadata service, that function does nothing.
+    """
     if channel is None:
         return declare_nothing
     directory = None if config.is_stateless else config.log_dirs[0]
@@ -99,7 +107,11 @@ def log_manager(
     declare_starts: Declare = declare_nothing,
     metadata: Channel | None = None,
 ) -> LogManager:
-    """The manager of the configured log dirs. With `metadata`, it keeps the logs of deleted topics."""
+    """Builds the manager of the configured log dirs.
+
+    With a `metadata` channel, it keeps the logs of deleted topics, and asks the service whether
+    they are still in the trash.
+    """
     return LogManager(
         config.log_dirs,
         broker_id=config.node_id,
@@ -122,7 +134,10 @@ async def foundation(
     logs: LogManager,
     is_withdrawing: Callable[[], bool],
 ) -> Foundation:
-    """Adds the hosted partitions, which are not started yet."""
+    """Builds the `Foundation`, with the `Hosting` of this broker's partitions, which the caller must start.
+
+    It starts the loop that submits ISR changes, and makes the logs follow dynamic settings.
+    """
     config, isr_updater = dynamic.current(), IsrUpdater(metadata)
     await starting.enter_async_context(isr_updater.loop)
     hosting = Hosting(
@@ -135,8 +150,8 @@ async def foundation(
         max_lag_s=config.read(ReplicationSettings).max_lag_ms / 1000,
         is_withdrawing=is_withdrawing,
     )
-    dynamic.follow(lambda now: logs.limit_moves(now.log_move_max_bytes_per_s))
-    dynamic.follow(lambda now: hosting.reconciler.update_defaults(now.log_defaults))
+    dynamic.follow(lambda current: logs.limit_moves(current.log_move_max_bytes_per_s))
+    dynamic.follow(lambda current: hosting.reconciler.update_defaults(current.log_defaults))
     return Foundation(
         config=config, clock=clock, view=view, metadata=metadata, logs=logs, hosting=hosting
     )
@@ -145,7 +160,7 @@ async def foundation(
 def peer_network(
     config: BrokerConfig, view: ClusterView, security: Security, incarnation: str
 ) -> tuple[PeerIdentity, PeerClient]:
-    """How this broker recognises other brokers, and how it calls them."""
+    """Returns the identity by which this broker recognises other brokers, and the client that calls them."""
     settings = config.read(ReplicationSettings)
     tls = security.tls.get(config.security.inter_broker.name)
     identity = PeerIdentity(
@@ -168,10 +183,10 @@ def peer_network(
 
 
 def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> CoordinatedMarkers | None:
-    """Builds the sender of coordinated partitions' markers.
+    """Builds the sender of transaction markers to coordinated partitions; None without the metadata service.
 
     Any broker may coordinate a transaction with coordinated partitions, even one without remote
-    storage.
+    storage. The sender connects to the batch coordinators on first use.
     """
     if (channel := base.metadata_channel) is None:
         return None
@@ -191,7 +206,7 @@ def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> Coordinat
             lambda shard, *request: clients.of(shard).end_transaction(*request),
         )
 
-    # The context of the start-up has the cluster's identity.
+    # `connect` runs later, but needs the cluster's identity from the start-up's context variables.
     return CoordinatedMarkers(base.view, partial(copy_context().run, connect))
 
 
@@ -241,7 +256,7 @@ def coordinators(
 
 
 def group_loops(base: Foundation, coordinators: Coordinators) -> Iterator[SupervisedLoop]:
-    """The loading of groups, and the expiry of offsets, groups, members and share locks."""
+    """Yields the loops that load groups, and that expire offsets, groups, members and share locks."""
     groups = coordinators.groups
     retention_ms = base.config.offsets_retention_minutes * 60_000
     interval_s = base.config.offsets_retention_check_interval_ms / 1000
@@ -265,7 +280,11 @@ def group_loops(base: Foundation, coordinators: Coordinators) -> Iterator[Superv
 
 
 async def start_elections(starting: AsyncExitStack, base: Foundation) -> None:
-    """Starts the reports of the local replicas, and the return of leadership to preferred ones."""
+    """Starts the loops that serve leader elections.
+
+    One reports the state of this broker's replicas to the metadata service. The other, if
+    `auto_leader_rebalance` is on, reclaims the partitions whose preferred leader this broker is.
+    """
     config = base.config
     reporter = ReplicaReporter(
         node_id=config.node_id, view=base.view, logs=base.logs, metadata=base.metadata

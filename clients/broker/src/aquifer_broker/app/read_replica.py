@@ -1,4 +1,8 @@
-"""Starts a read replica's side of a broker. Other brokers do not import this module."""
+"""Starts a read replica's side of a broker. Other brokers do not import this module.
+
+A read replica serves the tiered records of another cluster, its *source*. It has a metadata service
+of its own, which is *bound* to one source: it records that cluster's id.
+"""
 
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -55,9 +59,9 @@ class ReadReplica:
     broker_log_address: str
 
     async def follow_topics(self, running: AsyncExitStack) -> None:
-        """Starts following the source's topics, once the broker is registered.
+        """Starts following the source's topics. Call it once the broker is registered.
 
-        It has the source's topics on return, unless the source is unavailable.
+        On return the replica has the source's topics, unless the source is unavailable.
         """
         with suppress(AquiferError):  # the loop reports it
             await self.topics.follow()
@@ -68,14 +72,18 @@ class ReadReplica:
 async def start_read_replica(
     running: AsyncExitStack, base: Foundation, plugins: Plugins, dynamic: DynamicConfig
 ) -> ReadReplica:
-    """Starts the parts. It waits for the source only at the replica's first start; `running` stops everything.
+    """Connects to the source's services, and starts the parts that read its partitions and check its health.
+
+    It waits for the source only at the replica's first start. The exit stack `running` stops
+    everything. `plugins` has the RSM's and the RLMM's classes.
 
     Raises:
-        InvalidConfigurationError: The source is unknown, or the replica's metadata service is another cluster's.
+        InvalidConfigurationError: The source is unknown, or the replica's metadata service is
+            another cluster's.
     """
     config, enter = base.config, running.enter_async_context
     assert base.metadata_channel is not None
-    own = ReadReplicaClient(base.metadata_channel)
+    own_metadata = ReadReplicaClient(base.metadata_channel)
     properties = metadata_properties(config, "", uses_metadata_topic=False)
     role = RemoteRoleConfig.parse(properties)
 
@@ -88,7 +96,7 @@ async def start_read_replica(
             await channel(*role.endpoints, witness=await enter(DatabaseWitness([]))),
             [await channel(endpoint) for endpoint in config.manager_endpoints],
         )
-        cluster_id = await acquire_id(partial(_bind, config, source, own))
+        cluster_id = await acquire_id(partial(_bind, config, source, own_metadata))
         storage, metadata = plugins[0](), plugins[1]()
         running.push_async_callback(storage.close)
         await storage.configure(storage_properties(config, cluster_id))
@@ -109,7 +117,7 @@ async def start_read_replica(
         node_id=config.node_id,
         view=base.view,
         source=source,
-        own=own,
+        own=own_metadata,
         ends=TieredEnds(metadata, storage),
         log_ends=log_ends,
         clock=base.clock,
@@ -117,7 +125,7 @@ async def start_read_replica(
     running.push_async_callback(partitions.close)
     await enter(partitions.loop)
     base.partitions.demand.register_follower(partitions.catch_up)
-    # It offers no log to copy, but answers probes and `aquifer status`.
+    # The replica's log service offers no log to copy, but answers probes and `aquifer status`.
     logs = BrokerLogs(lambda _: None, storage)
     name, channels = (
         f"broker {config.node_id}",
@@ -134,11 +142,11 @@ async def start_read_replica(
         storage=storage,
     )
 
-    def lasting() -> list[Finding]:
+    def lasting_findings() -> list[Finding]:
         withheld = withheld_findings(base.view.live_brokers(), base.view.topics.values())
         return [*withheld, *partitions.losses()]
 
-    health = ReadHealth(probe.run, lasting, partial(store_outage, name, channels))
+    health = ReadHealth(probe.run, lasting_findings, partial(store_outage, name, channels))
     await enter(health.loop)
     logs.read_findings = health.findings
     server = await enter(BrokerLogServer(config, BrokerLogServicer(logs), base.is_ready))
@@ -147,7 +155,7 @@ async def start_read_replica(
         pattern=config.values[REPLICA_TOPICS],
         view=base.view,
         source=source,
-        own=own,
+        own=own_metadata,
     )
     new_topics = NewTopics(
         pattern=config.values[REPLICA_TOPICS],
@@ -166,7 +174,7 @@ async def _storage_channels(
     if config.storage_manager_class != GRPC_STORAGE_MANAGER:
         return []
     role = RemoteRoleConfig.parse(storage_properties(config, cluster_id))
-    # The identity stays empty, since the one of the replica's own cluster is not the source's.
+    # These channels present an empty cluster identity, since the replica's own is not the source's.
     with ClusterIdentity().presented():
         return [
             await running.enter_async_context(connect([endpoint], settings=role.client_settings()))
@@ -176,11 +184,12 @@ async def _storage_channels(
 
 async def _bind(config: BrokerConfig, source: SourceClient, own: ReadReplicaClient) -> str:
     """Binds the read replica's metadata service to the source, and returns the source's cluster id."""
-    wanted = "" if config.read_replica_of == ONLY_CLUSTER else config.read_replica_of or ""
-    if (bound := await own.source()) and wanted in ("", bound):
-        return bound
+    # An empty id stands for the only cluster that the source's services have.
+    wanted_id = "" if config.read_replica_of == ONLY_CLUSTER else config.read_replica_of or ""
+    if (bound_id := await own.source()) and wanted_id in ("", bound_id):
+        return bound_id
     try:
-        cluster_id = (await source.topics(wanted)).cluster_id
+        cluster_id = (await source.topics(wanted_id)).cluster_id
     except (PermissionDeniedError, UnauthenticatedError) as error:
         raise InvalidConfigurationError(
             f"the source refuses this broker: {error.message}; give its credential the role replica there"

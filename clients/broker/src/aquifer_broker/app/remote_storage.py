@@ -1,4 +1,10 @@
-"""Starts tiering and diskless topics. A broker without remote storage does not import this module."""
+"""Starts tiering and diskless topics. A broker without remote storage does not import this module.
+
+`running` is the broker's exit stack, which stops what is entered on it. A `Dependency` is something
+that the broker needs, with a test of whether it seems troubled and a probe that confirms it. A
+broker that cannot reach a dependency while other brokers can *withdraws*, so that they serve its
+clients.
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -68,11 +74,17 @@ class RemoteStorage:
         peers: PeerClient,
         peer_requests: PeerDispatcher,
     ) -> tuple[DisklessComponents, Withdrawal, CoordinatorVotes] | tuple[None, None, None]:
-        """Enables diskless topics if the broker has the storage service; `running` stops them."""
+        """Starts the writing and reading of diskless topics, conversions, and the logs of linked topics.
+
+        Returns:
+            The diskless components, the `Withdrawal` that watches the broker's dependencies, and
+                the `CoordinatorVotes` that reports unreachable batch coordinators. The caller
+                starts the loops of the last two. All are None if the broker has no storage service.
+        """
         if self.wal_store is None:
             return None, None, None
-        clients, coordinated_store = await _connect_coordinator(running, base)
-        store = PatientStore(self.wal_store)
+        shard_clients, coordinated_store = await _connect_coordinator(running, base)
+        leader_based_store = PatientStore(self.wal_store)
         diskless = DisklessComponents(
             base.config.read(DisklessSettings),
             node_id=base.config.node_id,
@@ -82,11 +94,11 @@ class RemoteStorage:
             clock=base.clock,
             peer=peers.peer,
             append=partial(_append_placeholder, transactions.appender),
-            store=store,
+            store=leader_based_store,
             metadata=self.tiering.metadata,
             register=self.tiering.manager.register_wal_file,
             coordinated=CoordinatedPorts(
-                clients=clients,
+                clients=shard_clients,
                 store=coordinated_store,
                 tails=base.hosting.tails,
                 bootstrap=self.tiering.bootstrap,
@@ -118,15 +130,18 @@ class RemoteStorage:
         await running.enter_async_context(
             LinkedLogs(ranges, base.partitions, base.hosting.tails, self.tiering.bootstrap)
         )
-        stores = {Sequencer.LEADER: store, Sequencer.BATCH_COORDINATOR: coordinated_store}
-        storage = Dependency(
-            lambda: store.is_troubled or coordinated_store.is_troubled,
+        stores = {
+            Sequencer.LEADER: leader_based_store,
+            Sequencer.BATCH_COORDINATOR: coordinated_store,
+        }
+        storage_dependency = Dependency(
+            lambda: leader_based_store.is_troubled or coordinated_store.is_troubled,
             partial(probe_storage, node_id, view, stores),
         )
         withdrawal = Withdrawal(
             {
-                "storage service": storage,
-                **_coordinators(clients),
+                "storage service": storage_dependency,
+                **_coordinators(shard_clients),
                 "manager": _service(base, "manager", ask_manager),
                 "storage of segments": _service(base, "storage", ask_storage),
                 "log directories": _log_dirs(base),
@@ -138,17 +153,18 @@ class RemoteStorage:
         )
         peer_requests.register(RequestKind.PROBE_NEED, withdrawal.probe_for)
         identity = ClusterIdentity.current() or ClusterIdentity()
-        return diskless, withdrawal, CoordinatorVotes(clients, view, identity.peers)
+        return diskless, withdrawal, CoordinatorVotes(shard_clients, view, identity.peers)
 
 
 def _coordinators(clients: ShardClients) -> dict[str, Dependency]:
-    """The dependency on the owner of each shard.
+    """Returns a dependency on the batch coordinator of each possible shard, by name.
 
-    Brokers compare them one by one, so a shard that is down for all moves nothing.
+    Brokers compare their dependencies one by one, so a shard that is down for all makes no broker
+    withdraw.
     """
 
     async def probe(shard: int) -> None:
-        await clients.of(shard).commit((), {})
+        await clients.of(shard).commit((), {})  # An empty commit.
 
     return {
         name_in_shard("batch coordinator", shard): Dependency(
@@ -159,9 +175,10 @@ def _coordinators(clients: ShardClients) -> dict[str, Dependency]:
 
 
 def _service(base: Foundation, service: str, ask: Callable[..., Awaitable[None]]) -> Dependency:
-    """The dependency of tiering and cold reads on a service.
+    """Returns the dependency of tiering and cold reads on `service`, which `ask` probes.
 
-    Once the channels have given it up, a short probe confirms that.
+    Once the broker's channels report an outage of the service, a shorter probe is enough to confirm
+    it.
     """
     is_lost = partial((ClusterIdentity.current() or ClusterIdentity()).peers.outage, service)
     probe = partial(ask, base.config, base.view.cluster_id or "")
@@ -169,7 +186,7 @@ def _service(base: Foundation, service: str, ask: Callable[..., Awaitable[None]]
 
 
 def _log_dirs(base: Foundation) -> Dependency:
-    """The dependency of coordinated partitions on one working log dir."""
+    """Returns the dependency of coordinated partitions on having at least one working log dir."""
 
     def have_failed() -> bool:
         has_dir = any(online for *_, online in base.logs.log_dir_states())
@@ -200,11 +217,17 @@ async def _connect_coordinator(
 
 
 async def _connect_hand_overs(running: AsyncExitStack, base: Foundation) -> HandOverClient:
-    """Connects to the storage service that has the WAL files, in any zone."""
+    """Returns the client that stores conversions' hand-overs, the bounds at which logs pass to the journal.
+
+    It connects to the storage service that has the WAL files, in any zone. Without such endpoints,
+    it uses those of the broker's own zone.
+    """
     cluster_id = base.view.cluster_id or ""
-    zone = ",".join(base.config.read(DisklessSettings).storage_endpoints)
+    zone_endpoints = ",".join(base.config.read(DisklessSettings).storage_endpoints)
     properties = wal_store_properties(base.config, cluster_id)
-    role = RemoteRoleConfig.parse(properties | {"endpoints": properties.get("endpoints") or zone})
+    role = RemoteRoleConfig.parse(
+        properties | {"endpoints": properties.get("endpoints") or zone_endpoints}
+    )
     channel = connect(role.endpoints, settings=role.client_settings())
     return HandOverClient(await running.enter_async_context(channel), cluster_id)
 
@@ -216,31 +239,37 @@ async def start_remote_storage(
     hot: HotTraffic,
     transactions: Transactions,
 ) -> RemoteStorage:
-    """Starts tiering; `running` stops it.
+    """Checks the broker's remote storage settings against the cluster, and starts tiering.
+
+    `plugins` has the RSM's and the RLMM's classes. The result also has the store of WAL files, if
+    the broker has a storage service.
 
     Raises:
-        InvalidConfigurationError: The cluster uses another metadata back end, or a plugin refuses its properties.
+        InvalidConfigurationError: The cluster uses another metadata back end, or a plugin refuses
+            its properties.
     """
     config, cluster_id = base.config, base.view.cluster_id or ""
     storage_class, metadata_class = plugins
     if base.metadata_channel is not None:
         await require_same_cluster(config, cluster_id)
-    keeper = released_tails = None
+    metadata_topic_keeper = released_tails = None
     if metadata_class.uses_metadata_topic:
-        keeper = await _checked_metadata_topic(base, await _connect_metadata(running, base))
+        metadata_topic_keeper = await _checked_metadata_topic(
+            base, await _connect_metadata(running, base)
+        )
     else:
         check_topic_unused(base.view)
-    store = await connect_store(
+    wal_store = await connect_store(
         running,
         cluster_id,
         wal_store_properties(config, cluster_id),
         config.read(DisklessSettings).storage_endpoints,
     )
-    if store is None and config.is_stateless:
+    if wal_store is None and config.is_stateless:
         remedy = "WAL files need the storage service; set diskless.storage.endpoints"
         raise refusal(STATELESS, "true", remedy)
-    if store is not None:
-        released_tails = ReleasedTails(await _connect_metadata(running, base), store, base.view)
+    if wal_store is not None:
+        released_tails = ReleasedTails(await _connect_metadata(running, base), wal_store, base.view)
     tiering = TieringComponents(
         config=config,
         cluster_id=cluster_id,
@@ -253,7 +282,9 @@ async def start_remote_storage(
         released_tails=released_tails,
         is_broker_ready=base.is_ready,
     )
-    return RemoteStorage(await running.enter_async_context(tiering), keeper, store)
+    return RemoteStorage(
+        await running.enter_async_context(tiering), metadata_topic_keeper, wal_store
+    )
 
 
 async def _connect_metadata(running: AsyncExitStack, base: Foundation) -> Channel:
@@ -264,6 +295,10 @@ async def _connect_metadata(running: AsyncExitStack, base: Foundation) -> Channe
 
 
 async def _checked_metadata_topic(base: Foundation, channel: Channel) -> MetadataTopicKeeper:
+    """Returns the keeper of the topic that holds segment metadata, after checking that this broker can use it.
+
+    A stateless broker is refused until the topic exists, because it cannot host the topic.
+    """
     config = base.config
     properties = TopicManagerConfig.parse(
         metadata_properties(config, base.view.cluster_id or "", uses_metadata_topic=True)

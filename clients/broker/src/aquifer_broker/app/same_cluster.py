@@ -27,7 +27,7 @@ async def ask_manager(config: BrokerConfig, _cluster_id: str, deadline_s: float)
 
 
 async def ask_storage(config: BrokerConfig, cluster_id: str, deadline_s: float) -> None:
-    """Calls the storage service in the same way, if the broker uses one."""
+    """Calls the storage service once on a new channel, if the broker uses one, and raises its error."""
     if (properties := wal_store_properties(config, cluster_id)).get("endpoints"):
         role = RemoteRoleConfig.parse(properties)
         async with connect(role.endpoints, settings=role.client_settings()) as channel:
@@ -36,10 +36,14 @@ async def ask_storage(config: BrokerConfig, cluster_id: str, deadline_s: float) 
 
 
 async def require_same_cluster(config: BrokerConfig, cluster_id: str) -> None:
-    """Asks the manager and the storage service once. One that is unavailable refuses the broker's later calls instead.
+    """Checks that the manager and the storage service belong to the same cluster as the metadata service.
+
+    Each is asked once. A service that is unavailable passes, and refuses the broker's later calls
+    if it is another cluster's.
 
     Raises:
-        InvalidConfigurationError: One serves another database than the broker's metadata service.
+        InvalidConfigurationError: A service uses another database than the broker's metadata
+            service.
     """
     for key, ask in (
         ("aquifer.manager.endpoints", ask_manager),

@@ -22,13 +22,18 @@ _DEADLINE_S: Final = 20.0
 
 
 class GrpcAccessStore:
-    """Implements `AccessStore`."""
+    """Reads and changes ACLs, SCRAM credentials and quotas in the metadata service. Implements `AccessStore`."""
 
     def __init__(self, channel: Channel, changes: CallLimit) -> None:
         self._metadata = MetadataServiceClient(channel, deadline_s=_DEADLINE_S)
         self._changes = MetadataServiceClient(channel, deadline_s=_DEADLINE_S, limit=changes)
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
+        """Joins the streamed parts of the ACLs and credentials.
+
+        Returns None if the service sends nothing, because the caller's `cached` state at
+        `seen_version` is current.
+        """
         request = pb.SyncAccessControlRequest(seen_version=seen_version, cached=cached)
         acls: list[Acl] = []
         credentials: list[ScramCredential] = []
@@ -43,6 +48,7 @@ class GrpcAccessStore:
         )
 
     async def alter(self, change: AccessChange) -> None:
+        """Adds and removes ACLs and credentials in one request, after checking the request's size limit."""
         request = pb.AlterAccessControlRequest(
             added_acls=map(acl_to_pb, change.added_acls),
             removed_acls=map(acl_to_pb, change.removed_acls),

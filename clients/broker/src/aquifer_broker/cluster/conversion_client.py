@@ -1,4 +1,4 @@
-"""Takes a leader's progress to `ConversionService`, and its hand-overs to the storage service."""
+"""Reports the progress of a leader's conversions to `ConversionService`, and stores its hand-overs."""
 
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field

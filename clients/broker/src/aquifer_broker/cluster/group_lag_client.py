@@ -21,7 +21,11 @@ class GrpcGroupLag:
     async def summarize(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
-        """See `ClusterMetadata.summarize_lag`. Not retried, because the end offsets grow old."""
+        """Returns the `limit` largest lags by group and topic, and the lag of the rest.
+
+        The metadata service measures them against `ends`, the end offsets of the partitions that
+        the broker leads. The call is not retried, because the end offsets grow old.
+        """
         topic_ids = await self._consumed(kind, list(ends))
         response = await self._metadata.summarize_group_lag(
             kind=_KINDS[kind],

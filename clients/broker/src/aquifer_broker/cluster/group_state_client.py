@@ -18,7 +18,11 @@ _DEADLINE_S: Final = 5.0
 
 
 class GrpcGroupStateStore:
-    """Implements GroupStateStore."""
+    """Keeps groups and share partitions' state in the metadata service. Implements `GroupStateStore`.
+
+    Reads queue in `_singles`. Frequent writes go through `calls.write`, which may batch them. Rare
+    changes, which may wait for the bucket, queue in `_changes`.
+    """
 
     def __init__(self, channel: Channel, calls: MetadataCalls) -> None:
         self._calls = calls
@@ -35,6 +39,7 @@ class GrpcGroupStateStore:
     async def put(
         self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
     ) -> None:
+        """Replaces a group's stored state if that has `expected_version`. A `group` of version 0 deletes it."""
         request = pb.PutGroupStateRequest(
             group_id=group_id,
             version=group.version,
@@ -53,7 +58,10 @@ class GrpcGroupStateStore:
     async def reset_shares(
         self, group_id: str, states: Sequence[ShareState], coordination: Coordination
     ) -> None:
-        """Replaces or deletes share state; atomically up to 70,000 partitions."""
+        """Replaces or deletes the state of share partitions, in one request for each page of `states`.
+
+        Each request is atomic, and holds up to 70,000 partitions.
+        """
         for page in pages(map(share_state_to_pb, states)):
             request = pb.ResetShareStatesRequest(
                 group_id=group_id, states=page, coordinator=coordination_to_pb(coordination)

@@ -1,4 +1,7 @@
-"""The list of groups, and one group with its members and lag."""
+"""The list of groups, and one group with its members and lag.
+
+A query returns a `Reading`, which has a `value`, an `error`, or neither while it is pending.
+"""
 
 from typing import Any, Final
 
@@ -18,28 +21,36 @@ _MEMBERS_PER_PAGE: Final = 25
 
 @routes.get("/groups")
 async def _groups(request: web.Request) -> web.Response:
+    """Renders one page of the groups whose ids contain the search text."""
     queries = request.app[SITE].queries
-    groups, values = await _cluster(request)
+    groups, template_values = await _cluster(request)
     search = request.query.get("search", "").strip()
-    ids = values["clusters"] if groups is None else await queries.group_ids(groups)
-    listed, wanted = (ids.value if groups else None) or (), search.casefold()
-    page = page_of(request, [key for key in listed if wanted in key.casefold()], _GROUPS_PER_PAGE)
+    # While the clusters are unknown, their pending or failed reading stands in for that of the ids.
+    ids = template_values["clusters"] if groups is None else await queries.group_ids(groups)
+    all_ids, wanted = (ids.value if groups else None) or (), search.casefold()
+    page = page_of(
+        request,
+        [group_id for group_id in all_ids if wanted in group_id.casefold()],
+        _GROUPS_PER_PAGE,
+    )
     rows = await queries.group_rows(groups, page.rows) if groups and page.rows else None
     return await render_with_outage(
-        request, "groups.html", ids=ids, search=search, page=page, rows=rows, **values
+        request, "groups.html", ids=ids, search=search, page=page, rows=rows, **template_values
     )
 
 
 @routes.get("/groups/{name:[^/]+}")
 async def _group(request: web.Request) -> web.Response:
+    """Renders a group, with one page of its partitions and one of its members."""
     # Browsers resolve the path segments `.` and `..`, so links name such groups in the query.
     group_id = request.query.get("id", request.match_info["name"])
     search = request.query.get("topic", "").strip()
-    number = whole_number(request.query.get("page", "1"), "page")
-    groups, values = await _cluster(request)
-    detail = values["clusters"]
+    page_number = whole_number(request.query.get("page", "1"), "page")
+    groups, template_values = await _cluster(request)
+    # While the clusters are unknown, their pending or failed reading stands in for the group's.
+    detail = template_values["clusters"]
     if groups is not None:
-        detail = await request.app[SITE].queries.group(groups, group_id, search, number)
+        detail = await request.app[SITE].queries.group(groups, group_id, search, page_number)
     if isinstance(detail.error, RemoteResourceNotFoundError):
         raise detail.error
     members = (detail.value.members if detail.value else None) or ()
@@ -50,13 +61,15 @@ async def _group(request: web.Request) -> web.Response:
         search=search,
         detail=detail,
         members=page_of(request, members, _MEMBERS_PER_PAGE, "member_page"),
-        **values,
+        **template_values,
     )
 
 
 async def _cluster(request: web.Request) -> tuple[Groups | None, dict[str, Any]]:
-    """Returns the groups of the cluster that the URL names, unless the clusters are unknown, and
-    what both templates need.
+    """Returns the groups of the cluster that the URL names, and the values that both templates need.
+
+    Without `?cluster=kafka`, the broker nodes are preferred. The groups are None while the query
+    for the clusters is pending or has failed.
     """
     wanted = request.query.get("cluster")
     if wanted not in (None, _APACHE_KAFKA):

@@ -1,4 +1,9 @@
-"""Describes what a listener's key store and trust store offer its clients."""
+"""Describes what a listener's key store and trust store offer its clients.
+
+An *offer* is one thing on which a listener's clients may rely, such as the CA of its certificate. A
+broker *states* its offers in its registration. A new broker must state or *honour* (satisfy without
+stating) the offers that all established brokers state.
+"""
 
 import ssl
 from collections.abc import Iterator
@@ -23,29 +28,36 @@ class Terms(NamedTuple):
 
 
 def certificate_terms(listener: str, tls: ListenerTls, host: str, client_auth: str) -> Terms:
-    """Returns the terms of a listener that is advertised with that host.
+    """Returns the offers that follow from a TLS listener's certificates, if it is advertised as `host`.
 
-    A broker honours any CA in its trust store, so certificates can move to a new CA once the stores have both.
+    The listener states its chain's CA, whether its certificate is valid and trusted, and which
+    client certificates it accepts. It honours any CA in its chain or its trust store, so
+    certificates can move to a new CA once the stores have both.
     """
     stores = tls.stores
     chain = list(_certificates(stores.certificates or b""))
     trusted = list(_certificates(stores.authorities or stores.trust.pem.encode()))
-    pinned = new_context(ca_pem=ssl.DER_cert_to_PEM_cert(tls.certificate))
+    trusting_own_certificate = new_context(ca_pem=ssl.DER_cert_to_PEM_cert(tls.certificate))
     stated = {Offer(listener, Kind.AUTHORITY, _issuer(top)) for top in chain[-1:]}
     honoured = {
         Offer(listener, Kind.AUTHORITY, name)
         for certificate in (*chain, *trusted)
         for name in (_issuer(certificate), _subject(certificate), _name(certificate.subject, None))
     }
-    for kind, context in ((Kind.VALID, pinned), (Kind.TRUSTED, tls.client_context())):
+    for kind, context in (
+        (Kind.VALID, trusting_own_certificate),
+        (Kind.TRUSTED, tls.client_context()),
+    ):
         if _verifies(context, tls.context, host):
             stated.add(Offer(listener, kind))
     if client_auth != "required":
         stated.add(Offer(listener, Kind.OPTIONAL_CERTIFICATE))
     if client_auth != "none":
-        accepted = sorted(Offer(listener, Kind.CLIENT_AUTHORITY, _subject(ca)) for ca in trusted)
-        stated.update(accepted[:_MAX_CLIENT_AUTHORITIES])
-        honoured.update(accepted)
+        client_authorities = sorted(
+            Offer(listener, Kind.CLIENT_AUTHORITY, _subject(ca)) for ca in trusted
+        )
+        stated.update(client_authorities[:_MAX_CLIENT_AUTHORITIES])
+        honoured.update(client_authorities)
     return Terms(stated, honoured)
 
 
@@ -58,6 +70,7 @@ def _certificates(text: bytes) -> Iterator[Any]:
             if kind == "CERTIFICATE":
                 with suppress(ValueError, TypeError, KeyError):
                     certificate = x509.Certificate.load(der)
+                    # Parsing is lazy, so this makes an unreadable certificate fail here.
                     _issuer(certificate), _subject(certificate)
                     yield certificate
 
@@ -81,20 +94,20 @@ def _name(name: Any, key_id: bytes | None) -> str:
 
 def _verifies(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> bool:
     """Whether a client accepts the server's certificate, in a handshake in memory."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    accepting = server.wrap_bio(there, back, server_side=True)
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server_side = server.wrap_bio(to_server, to_client, server_side=True)
     try:
-        connecting = client.wrap_bio(back, there, server_hostname=host)
+        client_side = client.wrap_bio(to_client, to_server, server_hostname=host)
         for _ in range(_HANDSHAKE_FLIGHTS):
             # The server may refuse this client's certificate, but only after it has shown its own.
             with suppress(ssl.SSLError):
-                accepting.do_handshake()
+                server_side.do_handshake()
             try:
-                connecting.do_handshake()
+                client_side.do_handshake()
             except ssl.SSLCertVerificationError:
                 return False
             except ssl.SSLError:
-                continue
+                continue  # The handshake needs more data, or has failed for another reason.
     except ValueError:
         return False  # No certificate can have that host name.
     return True

@@ -20,10 +20,11 @@ _MAX_PROBE_BYTES: Final = 100
 
 
 class OwnAddresses:
-    """Sends a marked ApiVersions request to each advertised address, and sees where it arrives.
+    """Sends a probe to each advertised address, and sees whether it arrives at this broker's listener.
 
-    A failure proves nothing by itself, because a name may resolve only where its clients are. It
-    counts only if the established brokers reach themselves.
+    A probe is an ApiVersions request with a random *mark* as its client id. A failure proves
+    nothing by itself, because a name may resolve only where its clients are. It counts only if the
+    established brokers, with which a new one is compared, reach themselves.
 
     Attributes:
         reached: The listeners whose addresses are known to work.
@@ -37,7 +38,7 @@ class OwnAddresses:
         self._due_s = 0.0
 
     def recognises(self, frame: memoryview, listener: str) -> bool:
-        """Whether a request is this broker's own, which needs no response."""
+        """Whether a request is this broker's own probe, which needs no response. If so, notes its arrival."""
         if (awaited := self._awaited.get(listener)) is None or len(frame) > _MAX_PROBE_BYTES:
             return False
         mark, arrived = awaited
@@ -46,17 +47,18 @@ class OwnAddresses:
         return is_own
 
     async def check(self, endpoints: Collection[Endpoint]) -> None:
-        """Tries those that are not known to work."""
+        """Probes the endpoints that are not known to work."""
         unknown = [endpoint for endpoint in endpoints if endpoint.listener not in self.reached]
         await asyncio.gather(*map(self._try, unknown))
 
     async def check_now_and_then(self, endpoints: Collection[Endpoint]) -> None:
-        """Does the same ever more rarely, for a name or a load balancer that appears late."""
+        """Probes the endpoints at doubling intervals, for a name or a load balancer that appears late."""
         if time.monotonic() >= self._due_s:
             self._due_s, self._pause_s = time.monotonic() + self._pause_s, 2 * self._pause_s
             await self.check(endpoints)
 
     async def _try(self, endpoint: Endpoint) -> None:
+        """Sends a probe to `endpoint`, and adds its listener to `reached` if `recognises` sees it in time."""
         name, mark, arrived = endpoint.listener, secrets.token_hex(16), asyncio.Event()
         self._awaited[name] = mark.encode(), arrived
         try:

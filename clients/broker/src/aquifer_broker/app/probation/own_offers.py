@@ -1,4 +1,9 @@
-"""Derives this broker's offers from its settings and files."""
+"""Derives this broker's offers from its settings and files.
+
+An *offer* is one thing on which a listener's clients may rely, such as a SASL mechanism or a CA. A
+broker *states* its offers in its registration, and *honours* some more without stating them.
+`reached` names the listeners whose advertised addresses are known to lead to this broker.
+"""
 
 from collections.abc import Collection
 from itertools import accumulate
@@ -25,25 +30,28 @@ class OwnOffers:
         self._certificates: dict[str, tuple[object, Terms]] = {}
 
     def texts(self, reached: Collection[str]) -> list[str]:
-        """Returns the offers for the registration.
+        """Returns the stated offers as texts for the registration.
 
-        What would pass its limits is left out, and so is not asked of others.
+        An offer that is not printable ASCII or would exceed the size limits is left out, and so is
+        not required of other brokers.
         """
         stated = sorted(self._terms(reached).stated)
         texts = [offer.text for offer in stated if offer.kind is not Kind.LISTENER]
         texts = [text for text in texts if len(text) <= _MAX_OFFER_BYTES and _is_plain(text)]
-        ends = accumulate(map(len, texts))
-        return [text for text, end in zip(texts, ends, strict=True) if end <= _MAX_STATED_BYTES]
+        running_totals = accumulate(map(len, texts))
+        return [
+            text
+            for text, total in zip(texts, running_totals, strict=True)
+            if total <= _MAX_STATED_BYTES
+        ]
 
     def missing(self, required: Collection[Offer], reached: Collection[str]) -> set[Offer]:
-        """Returns those of the offers that this broker does not honour.
-
-        `reached` has the listeners whose addresses work.
-        """
+        """Returns the offers in `required` that this broker neither states nor honours."""
         stated, honoured = self._terms(reached)
         return {offer for offer in set(required) - stated - honoured if not self._ignores(offer)}
 
     def _terms(self, reached: Collection[str]) -> Terms:
+        """Collects the stated and the honoured offers of all advertised listeners."""
         terms = Terms(set(), set())
         for endpoint in self._endpoints:
             name = endpoint.listener
@@ -69,6 +77,7 @@ class OwnOffers:
         return terms
 
     def _of_certificates(self, listener: ListenerSecurity, host: str) -> Terms:
+        """Returns the offers of a listener's certificates, which are cached until its stores are reloaded."""
         tls, known = self._security.tls[listener.name], self._certificates.get(listener.name)
         if known is None or known[0] is not tls.stores:
             terms = certificate_terms(listener.name, tls, host, listener.client_auth)
@@ -76,7 +85,7 @@ class OwnOffers:
         return known[1]
 
     def _ignores(self, offer: Offer) -> bool:
-        """Whether the offer is about a claim that the listener does not check."""
+        """Whether the offer is about an OAuth issuer or audience, and the listener does not check that claim."""
         listener = self._security.config.listeners.get(offer.listener)
         if listener is None or listener.oauth is None:
             return False

@@ -1,4 +1,10 @@
-"""Compares this broker with the established ones, and tells the cluster the result."""
+"""Compares this broker with the established ones, and tells the cluster the result.
+
+An *offer* is one thing on which a listener's clients may rely, such as a SASL mechanism or a CA. A
+broker is *established* once clients have used it, or it has matched established brokers. Its
+*differences* are clauses that say which of their common offers or users it lacks. A broker that
+differs is normally *held back*: it registers as withdrawn, so that it gets no work.
+"""
 
 import asyncio
 import random
@@ -69,17 +75,24 @@ class Probation:
     async def begin(
         self, broker: BrokerInfo, bound: Collection[Endpoint], lease: BrokerLease
     ) -> None:
-        """Judges what needs no other broker's help. `bound` has the addresses on which the listeners are open."""
+        """Makes the first judgement, from what needs no other broker's help.
+
+        `bound` has the addresses on which the listeners are open. A listener that advertises such
+        an address counts as reachable without a probe.
+        """
         self._endpoints = [
-            each for each in broker.endpoints if each.listener != INTER_BROKER_ENDPOINT
+            endpoint for endpoint in broker.endpoints if endpoint.listener != INTER_BROKER_ENDPOINT
         ]
-        self._addresses.reached.update(each.listener for each in self._endpoints if each in bound)
+        self._addresses.reached.update(
+            endpoint.listener for endpoint in self._endpoints if endpoint in bound
+        )
         self._offers, self._lease = OwnOffers(self._security, self._endpoints), lease
         await self._review()
 
     async def until_judged(self) -> None:
-        """Waits briefly for the comparison of users, which needs the registration, and until the
-        view shows the result.
+        """Waits briefly for the verdict on this broker, and then until the cluster view shows it.
+
+        The verdict may come only after the registration, which the comparison of users needs.
         """
 
         def is_shown() -> bool:
@@ -92,7 +105,10 @@ class Probation:
             await self._view.wait_until(is_shown, _VERDICT_S)
 
     def takes(self, frame: memoryview, client: Client) -> bool:
-        """Sees each request. Returns True for this broker's own test of an address, which is not to be dispatched."""
+        """Returns True if a request is this broker's probe of its own address, which must not be dispatched.
+
+        It is called for every request, and also notes the first one from a real client.
+        """
         standing = self._standing
         # Every client asks for metadata, which brokers and health checks never do.
         if not standing.has_had_client and frame[:2] == _METADATA and client.is_authenticated:
@@ -105,25 +121,35 @@ class Probation:
             self.loop.wake()
 
     async def _review(self) -> None:
+        """Judges this broker again unless it is established, and announces the result.
+
+        An established broker only goes on probing those of its addresses that are not known to
+        work.
+        """
         standing = self._standing
         if standing.is_established:
             await self._addresses.check_now_and_then(self._endpoints)
         else:
-            others, before = self._view.live_brokers(but=self._node_id), standing.differences
+            others, previous_differences = (
+                self._view.live_brokers(but=self._node_id),
+                standing.differences,
+            )
             differences = await self._differences(list(filter(offers.is_established, others)))
             standing.judge(others, differences, time.monotonic())
-            if standing.differences and standing.differences != before:
+            if standing.differences and standing.differences != previous_differences:
                 logger.warning("broker_differs", differences=standing.differences)
-            elif before and not standing.differences:
+            elif previous_differences and not standing.differences:
                 logger.info("broker_no_longer_differs")
             if standing.is_established:
                 self.loop.wake()
         self._announce()
 
     def _announce(self) -> None:
+        """Puts this broker's offers, differences and standing into its registration."""
         standing, lease = self._standing, self._lease
         assert lease is not None
         lease.announce(offers.OFFERS, self._offers.texts(self._addresses.reached))
+        # A feature is a prefix and a value, so the empty value announces the bare prefix.
         lease.announce(offers.ESTABLISHED_FEATURE, [""] if standing.is_established else [])
         lease.announce(DIFFERS, map(_fitted, standing.differences[:_MAX_DIFFERENCES]))
         lease.set_withdrawn(standing.is_held_back, cause="probation")
@@ -131,10 +157,15 @@ class Probation:
             self._has_verdict.set()
 
     async def _differences(self, established: Sequence[BrokerInfo]) -> Sequence[str] | None:
+        """Returns a clause for each thing that all `established` brokers offer and this one lacks.
+
+        Users are compared only if no offer is missing, and once this broker is registered. The
+        result is None while that comparison has none.
+        """
         required = offers.common_offers(established)
-        reachable = {offer.listener for offer in required if offer.kind is Kind.REACHABLE}
+        must_be_reachable = {offer.listener for offer in required if offer.kind is Kind.REACHABLE}
         await self._addresses.check(
-            [each for each in self._endpoints if each.listener in reachable]
+            [endpoint for endpoint in self._endpoints if endpoint.listener in must_be_reachable]
         )
         if missing := self._offers.missing(required, self._addresses.reached):
             return offers.lacks(missing)
@@ -145,17 +176,22 @@ class Probation:
         return self._user_differences
 
     async def _compare_users(self, established: Sequence[BrokerInfo]) -> None:
-        """Notes a clause for each listener that lacks a user whom the others have."""
+        """Asks a few established brokers which of their users this one lacks, and sets `_user_differences`.
+
+        A user counts only if every broker that answers names it. If the only replies are refusals
+        of this broker's login, that is the difference. If no broker has ever replied, this one
+        serves without a verdict.
+        """
         witnesses = random.sample(established, min(len(established), _WITNESSES))
         answers = await asyncio.gather(*(self._ask(broker.broker_id) for broker in witnesses))
         self._comparison_due_s = time.monotonic() + _COMPARISON_PAUSE_S
-        if found := [answer for answer in answers if isinstance(answer, set)]:
-            names: dict[str, list[str]] = {}
-            for listener, name in sorted(set.intersection(*found)):
-                names.setdefault(listener, []).append(name)
+        if lacking_per_witness := [answer for answer in answers if isinstance(answer, set)]:
+            users_by_listener: dict[str, list[str]] = {}
+            for listener, name in sorted(set.intersection(*lacking_per_witness)):
+                users_by_listener.setdefault(listener, []).append(name)
             self._user_differences = [
                 f"its listener {listener} lacks {_named(users)}, or has another password there"
-                for listener, users in names.items()
+                for listener, users in users_by_listener.items()
             ]
         elif refusals := [answer for answer in answers if isinstance(answer, str)]:
             self._user_differences = [f"the other brokers refuse its login ({min(refusals)})"]
@@ -163,7 +199,12 @@ class Probation:
             self._standing.serve_unjudged()
 
     async def _ask(self, broker_id: int) -> set[tuple[str, str]] | str | None:
-        """Returns the users that this broker lacks, the refusal of its own login, or None without an answer."""
+        """Compares users with one broker.
+
+        Returns:
+            The (listener, user) pairs that this broker lacks, a message if the other broker refuses
+                this one's login, or None if there is no answer.
+        """
         try:
             async with asyncio.timeout(_COMPARISON_S):
                 return await self._security.comparison.lacking(self._peer(broker_id, "users"))
@@ -181,6 +222,6 @@ def _named(users: Sequence[str]) -> str:
 
 
 def _fitted(clause: str) -> str:
-    """Makes a clause fit a feature."""
+    """Cuts and cleans a clause so that it can be a feature in the broker's registration."""
     encoded = clause.replace("\0", " ").encode(errors="replace")
     return encoded[:_MAX_DIFFERENCE_BYTES].decode(errors="ignore")

@@ -48,8 +48,8 @@ class Standing:
         self.is_held_back = True
         self.differences: Sequence[str] = ()
         self.has_had_client = False
-        self._most_established = 0.0
-        self._differed_s = -inf
+        self._peak_established = 0.0
+        self._last_differed_s = -inf
 
     def serve_unjudged(self) -> None:
         """Lets the broker work until its differences are known. Established brokers that do not answer may be dead."""
@@ -58,25 +58,33 @@ class Standing:
     def judge(
         self, others: Collection[BrokerInfo], differences: Sequence[str] | None, now_s: float
     ) -> None:
-        """Takes the other live brokers, and the differences from the established ones.
+        """Updates the standing from a comparison with the established brokers.
 
-        None means that those are not known yet.
+        Args:
+            others: The other live brokers.
+            differences: What this broker lacks of the established ones; None if not known yet.
+            now_s: The monotonic time.
         """
-        established = sum(map(is_established, others))
-        self._most_established = max(self._most_established, established)
-        if self.is_established or (established and differences is None):
+        established_count = sum(map(is_established, others))
+        self._peak_established = max(self._peak_established, established_count)
+        if self.is_established or (established_count and differences is None):
             return
-        if not established:
+        if not established_count:
+            # There is nobody to compare with. A broker that differed waits for their return.
             if self.differences:
-                self._differed_s, self.has_had_client = now_s, False
-            if not self._most_established:
-                # Brokers that start together have no seniority, so the majority counts.
-                self._most_established = inf
+                self._last_differed_s, self.has_had_client = now_s, False
+            if not self._peak_established:
+                # Brokers that start together have no seniority. An infinite peak lets a majority
+                # take over below, without the established brokers having become fewer.
+                self._peak_established = inf
             self.differences, self.is_held_back = (), False
-            self.is_established = self.has_had_client and now_s >= self._differed_s + _ABSENCE_S
+            self.is_established = (
+                self.has_had_client and now_s >= self._last_differed_s + _ABSENCE_S
+            )
             return
         self.differences = differences or ()
         self.is_established = not differences
-        differing = 1 + sum(bool(other.differences) for other in others)
-        is_taking_over = established < min(differing, self._most_established)
+        # The 1 is this broker.
+        differing_count = 1 + sum(bool(other.differences) for other in others)
+        is_taking_over = established_count < min(differing_count, self._peak_established)
         self.is_held_back = not (self.is_established or is_taking_over)
