@@ -45,11 +45,12 @@ class Follower:
     """What the leader knows about a follower in the current leader epoch.
 
     Attributes:
-        caught_up_s: The latest time at which it had the leader's whole log.
-        log_end_offset: -1 until it has fetched without diverging.
-        is_synced: Its disk shows that it has caught up in this epoch, so its log would win a
-            comparison with older ones.
-        joining_until_s: Until when the high watermark waits for it although it is outside the ISR.
+        caught_up_s: The latest time at which the follower had the leader's whole log.
+        log_end_offset: -1 until the follower has fetched without diverging.
+        is_synced: The follower's disk shows that it has caught up in this epoch, so an election
+            would prefer its log to older ones.
+        joining_until_s: Until when the high watermark waits for the follower although it is outside
+            the ISR.
     """
 
     caught_up_s: float
@@ -78,8 +79,13 @@ class Replica(Partition):
     The cost is that a failed follower holds up every acks=all write until the leader has learned of
     its removal, which needs the metadata service.
 
+    A follower is *synced* once its disk shows that it has caught up in the current leader epoch. A
+    broker *withdraws* when it cannot use a service or its peers, and any in-sync follower may then
+    be elected in its place. A follower that lacks acknowledged records holds that up.
+
     Attributes:
-        is_sealed: Its topic is about to become coordinated. Once the log is stable to its end, nothing changes it.
+        is_sealed: The topic is about to become coordinated, so clients may not append. Once every
+            transaction in the log is decided, nothing else may append either.
     """
 
     kind = LogKind.REPLICA
@@ -88,13 +94,13 @@ class Replica(Partition):
     def __init__(self, log: PartitionLog, info: PartitionInfo, context: PartitionContext) -> None:
         super().__init__(log, info, context, LogWaiters())
         self.is_sealed = False
-        self._is_start_saved = False
+        self._is_epoch_start_saved = False
         self._followers: dict[int, Follower] = {}
         self._proposal: IsrChange | None = None
         self._next_proposal_s = -inf
         self._known_end_offset = log.log_end_offset
         self._pending_acks: dict[OnCommit, int] = {}
-        self._lowest_pending = inf
+        self._lowest_pending_offset = inf
         self._acknowledged_end = 0
         self._unsubscribe = log.subscribe(self._on_log_moved)
 
@@ -150,7 +156,10 @@ class Replica(Partition):
         return min([self.log.log_start_offset, *starts])
 
     def start(self) -> None:
-        """Takes the role that the metadata assigns. A leader's log must not be restructuring. Idempotent."""
+        """Becomes the leader or a follower, as the metadata assigns. Idempotent.
+
+        A leader must not be started while its log `is_restructuring`.
+        """
         if self.role is Role.LEADER or self.role is Role.FOLLOWER or self.info.leader == NO_LEADER:
             return
         if self.info.leader == self._context.node_id:
@@ -158,8 +167,8 @@ class Replica(Partition):
             self.epoch_start_offset = self._known_end_offset = self.log.log_end_offset
             self.role = Role.LEADER
             self._track_followers()
-            self._is_start_saved = False
-            self._save_start()
+            self._is_epoch_start_saved = False
+            self._save_epoch_start()
         else:
             self.role, self._acknowledged_end = Role.FOLLOWER, 0
         self._context.on_role_changed(self)
@@ -183,10 +192,11 @@ class Replica(Partition):
         self._unsubscribe()
 
     def refresh(self) -> None:
-        """Re-evaluates the high watermark and all waiters, as needed after a change of
-        configuration or of live brokers.
+        """Re-evaluates the high watermark, the pending acknowledgements and all waiters.
+
+        This is needed after a change of the configuration or of the live brokers.
         """
-        # A high watermark that moves comes back here through the log's subscription.
+        # If the high watermark moves, the log calls `_on_log_moved`, which calls this method again.
         if not self._advance_high_watermark():
             if self._pending_acks:
                 self._complete_acks()
@@ -195,7 +205,11 @@ class Replica(Partition):
     def select_read_replica(
         self, consumer: RackConsumer, offset: int, *, has_epoch: bool
     ) -> int | None:
-        """Chooses the most caught-up in-sync follower in its rack, as Kafka's RackAwareReplicaSelector does."""
+        """Returns the most caught-up in-sync follower in the consumer's rack that has `offset`.
+
+        This is the choice of Kafka's RackAwareReplicaSelector. None means that the leader serves
+        the consumer.
+        """
         is_enabled = consumer.has_selector or self.log.config.diskless_enable
         if not is_enabled or consumer.is_near(self.info.leader):
             return None
@@ -217,11 +231,15 @@ class Replica(Partition):
         origin: AppendOrigin = AppendOrigin.CLIENT,
         before_write: Callable[[], None] | None = None,
     ) -> AppendInfo:
-        """Appends as the leader. The checks of leadership and the ISR, `before_write` and the write are one step.
+        """Appends as the leader.
+
+        Nothing else runs between the checks of leadership and the ISR, the call of `before_write`
+        and the write.
 
         Raises:
-            NotLeaderError: This broker does not lead in that epoch, or the partition is sealed.
-            NotEnoughReplicasError: With `require_min_isr`.
+            NotLeaderError: This broker does not lead in `leader_epoch`, or the partition is sealed.
+            NotEnoughReplicasError: `require_min_isr` is set, and the ISR is below
+                `min.insync.replicas`.
             AquiferError: See `PartitionLog.append`.
         """
 
@@ -244,17 +262,18 @@ class Replica(Partition):
         return await self.log.append(records, leader_epoch=leader_epoch, origin=origin, admit=admit)
 
     def acknowledge_early(self, last_offset: int) -> bool:
-        """Notes an append with acks=1 as acknowledged.
+        """Returns whether an append with acks=1 may be acknowledged at once, and records it if so.
 
-        Returns False if it must wait for `on_commit`, because a follower may take over.
+        While this broker withdraws, a follower that lacks the append may take over. The result is
+        then False, and the caller must wait for `on_commit`.
         """
         if self._context.is_withdrawing():
             now_s = self._context.now_s()
-            is_joined = any(
+            has_joining_follower = any(
                 now_s < follower.joining_until_s for follower in self._followers.values()
             )
-            is_alone = self.is_leader and len(self.maximal_isr) == 1
-            if not is_alone or (is_joined and not self.is_under_min_isr):
+            is_only_isr_member = self.is_leader and len(self.maximal_isr) == 1
+            if not is_only_isr_member or (has_joining_follower and not self.is_under_min_isr):
                 return False
         self._acknowledged_end = max(self._acknowledged_end, last_offset + 1)
         return True
@@ -264,15 +283,19 @@ class Replica(Partition):
         return [
             broker_id
             for broker_id, follower in self._followers.items()
-            if self._is_unfit(follower) and broker_id in self.maximal_isr
+            if self._holds_up_withdrawal(follower) and broker_id in self.maximal_isr
         ]
 
-    def _is_unfit(self, follower: Follower) -> bool:
+    def _holds_up_withdrawal(self, follower: Follower) -> bool:
+        """Whether this broker is withdrawing and the follower lacks acknowledged records."""
         held_end = max(follower.log_end_offset, self.log.high_watermark)
         return held_end < self._acknowledged_end and self._context.is_withdrawing()
 
     def on_commit(self, last_offset: int, leader_epoch: int, callback: OnCommit) -> None:
-        """Calls back once, possibly at once, with the acks=all outcome of an append made in `leader_epoch`."""
+        """Calls back once, possibly at once, with the acks=all result of an append.
+
+        The append was made in `leader_epoch`, and its last record has `last_offset`.
+        """
         if not self.leads_in(leader_epoch):
             callback(ErrorCode.not_leader_or_follower)
         elif self.is_under_min_isr:
@@ -281,7 +304,7 @@ class Replica(Partition):
             callback(ErrorCode.none)
         else:
             self._pending_acks[callback] = last_offset
-            self._lowest_pending = min(self._lowest_pending, last_offset)
+            self._lowest_pending_offset = min(self._lowest_pending_offset, last_offset)
 
     def cancel_on_commit(self, callback: OnCommit) -> None:
         """Forgets a callback of `on_commit`. Idempotent."""
@@ -296,7 +319,11 @@ class Replica(Partition):
         *,
         is_synced: bool,
     ) -> None:
-        """Records the position of a follower that fetched in the current epoch without diverging."""
+        """Records the position of a follower that fetched in the current epoch without diverging.
+
+        This may advance the high watermark, and proposes to add the follower to the ISR if it has
+        caught up. A fetch from an earlier process of the follower's broker is ignored.
+        """
         follower = self._followers[replica_id]
         if broker_epoch < follower.broker_epoch:
             return
@@ -312,11 +339,12 @@ class Replica(Partition):
         follower.last_fetch_s, follower.leader_end_at_last_fetch = now_s, end_offset
         if replica_id not in self.info.isr and self._live_epoch(replica_id) == broker_epoch:
             has_committed = fetch_offset >= max(self.log.high_watermark, self.epoch_start_offset)
-            if is_synced and has_committed and not self._is_unfit(follower):
+            if is_synced and has_committed and not self._holds_up_withdrawal(follower):
                 follower.caught_up_s = now_s
                 self._propose((*self.info.isr, replica_id))
             elif keeps_up:
-                # Under steady writes it would never reach a high watermark that does not wait for it.
+                # Under steady writes, the follower reaches the high watermark only if the high
+                # watermark waits for it.
                 follower.joining_until_s = now_s + _JOIN_WINDOW_S
         if fetch_offset != end_offset or not is_synced:
             self._waiters.note_change()
@@ -325,8 +353,10 @@ class Replica(Partition):
 
     @property
     def is_settled(self) -> bool:
-        """Whether all records are replicated and can be committed, so that nothing needs checking
-        until its `waiters` report a change.
+        """Whether the periodic checks can skip this replica until its `waiters` report a change.
+
+        That holds if it does not lead, or if all records are committed and on every follower, and
+        the ISR is large enough to commit more.
         """
         end_offset = self.log.log_end_offset
         return not self.is_leader or (
@@ -339,13 +369,16 @@ class Replica(Partition):
         )
 
     def check_followers(self, cut_off: Collection[int] = ()) -> None:
-        """Proposes an ISR without the followers that have lagged for too long, or briefly if they
-        are `cut_off` or hold up a withdrawal. Called periodically.
+        """Proposes an ISR without the followers that have lagged for too long. Called periodically.
+
+        The limit is `replica.lag.time.max.ms`. It is only `_CUT_OFF_LAG_S` for a follower that
+        holds up a withdrawal or is in `cut_off`, the brokers that have withdrawn because they
+        cannot reach this one.
         """
         if not self._followers:
             return
         now_s = self._context.now_s()
-        oldest_s = now_s - self._context.max_lag_s
+        lag_limit_s = now_s - self._context.max_lag_s
         isr = self.info.isr
         lagging = [
             broker_id
@@ -354,8 +387,8 @@ class Replica(Partition):
             and follower.caught_up_s
             < (
                 now_s - _CUT_OFF_LAG_S
-                if broker_id in cut_off or self._is_unfit(follower)
-                else oldest_s
+                if broker_id in cut_off or self._holds_up_withdrawal(follower)
+                else lag_limit_s
             )
             and broker_id in isr
         ]
@@ -364,12 +397,18 @@ class Replica(Partition):
         self._advance_high_watermark()
 
     def _adopt(self, info: PartitionInfo) -> None:
+        """Replaces `info` with a new state from the metadata service.
+
+        The replica gives up its role if the leader or the leader epoch has changed, or if this
+        broker is no longer a replica.
+        """
         before, self.info = self.info, info
         # The proposal is a compare-and-set on the previous state, so it can no longer take effect.
         if version_of(info) != version_of(before):
             self._proposal = None
         if info.leader_epoch > before.leader_epoch + 1:
-            # Tiering may have been off meanwhile, which deletes the remote segments.
+            # This broker has missed an epoch. Tiering may have been turned off in that epoch,
+            # which deletes the remote segments.
             self.log.forget_remote_copies()
         is_replica = self._context.node_id in info.replicas
         is_new_leader = (info.leader, info.leader_epoch) != (before.leader, before.leader_epoch)
@@ -377,15 +416,15 @@ class Replica(Partition):
             self.stop()
         elif self.is_leader:
             self._track_followers()
-            old, new = set(before.isr), set(info.isr)
-            if old != new:
+            old_isr, new_isr = set(before.isr), set(info.isr)
+            if old_isr != new_isr:
                 logger.info(
                     "isr_changed",
                     partition=str(self.topic_id_partition),
                     before=before.isr,
                     after=info.isr,
                 )
-                self._context.on_isr_changed(len(new - old), len(old - new))
+                self._context.on_isr_changed(len(new_isr - old_isr), len(old_isr - new_isr))
         self.refresh()
 
     def _track_followers(self) -> None:
@@ -401,6 +440,7 @@ class Replica(Partition):
         return self._context.live_epoch(broker_id)
 
     def _propose(self, isr: tuple[int, ...]) -> None:
+        """Submits a new ISR, unless another proposal is pending or the last one has just failed."""
         if self._proposal is not None or self._context.now_s() < self._next_proposal_s:
             return
         change = self._proposal = IsrChange(
@@ -419,6 +459,7 @@ class Replica(Partition):
         self._context.submit_isr(change, partial(self._on_isr_result, change))
 
     def _on_isr_result(self, change: IsrChange, result: PartitionResult) -> None:
+        """Adopts the state that a proposal returned or, if that is not newer, delays the next one."""
         if change is not self._proposal:
             return
         self._proposal = None
@@ -429,9 +470,11 @@ class Replica(Partition):
             self.refresh()
 
     def _on_log_moved(self) -> None:
+        """Handles a move of the log's end offset, high watermark or last stable offset."""
         end_offset = self.log.log_end_offset
         if end_offset != self._known_end_offset:
-            # Fetch sessions leave idle partitions out, so this is where a follower's lag begins.
+            # Fetch sessions leave idle partitions out, so `caught_up_s` may be old. A follower at
+            # the previous log end was caught up until this moment.
             for follower in self._followers.values():
                 if follower.log_end_offset == self._known_end_offset:
                     follower.caught_up_s = self._context.now_s()
@@ -439,6 +482,11 @@ class Replica(Partition):
         self.refresh()
 
     def _advance_high_watermark(self) -> bool:
+        """Raises a leader's high watermark as far as its followers allow. Returns whether it moved.
+
+        It waits for the maximal ISR and for followers that are about to join the ISR. If one of
+        those is not synced, the high watermark stays.
+        """
         log = self.log
         current, candidate = log.high_watermark, log.log_end_offset
         # Below the minimum ISR nothing is committed, whatever its acks (KIP-966).
@@ -448,14 +496,18 @@ class Replica(Partition):
         for broker_id, follower in self._followers.items():
             if broker_id in isr or self._context.now_s() < follower.joining_until_s:
                 candidate = min(candidate, follower.log_end_offset if follower.is_synced else -1)
-        if candidate <= current or not self._save_start():
+        if candidate <= current or not self._save_epoch_start():
             return False
         log.set_high_watermark(candidate)
         return True
 
-    def _save_start(self) -> bool:
-        """Whether a log comparison after a crash would know of this leadership; nothing is committed before."""
-        if self._followers and not self._is_start_saved:
+    def _save_epoch_start(self) -> bool:
+        """Records on disk where this leader epoch starts, once. Returns False if the write fails.
+
+        An election after a crash compares logs by that record, so nothing may be committed before
+        it is written. A leader without followers needs no record.
+        """
+        if self._followers and not self._is_epoch_start_saved:
             try:
                 save_synced_epoch(self.log, self.leader_epoch, self.epoch_start_offset)
             except OSError as error:
@@ -463,18 +515,22 @@ class Replica(Partition):
                     "synced_epoch_not_saved", directory=str(self.log.directory), error=str(error)
                 )
                 return False
-            self._is_start_saved = True
+            self._is_epoch_start_saved = True
         return True
 
     def _complete_acks(self) -> None:
+        """Calls back the pending acks=all appends that the high watermark has passed.
+
+        If the ISR is below `min.insync.replicas`, all pending appends fail instead.
+        """
         if self.is_under_min_isr:
             bound, outcome = inf, ErrorCode.not_enough_replicas_after_append
         else:
             bound, outcome = self.log.high_watermark, ErrorCode.none
-        if bound <= self._lowest_pending:
+        if bound <= self._lowest_pending_offset:
             return
-        self._lowest_pending = bound
-        due = [callback for callback, offset in self._pending_acks.items() if offset < bound]
-        for callback in due:
+        self._lowest_pending_offset = bound
+        completed = [callback for callback, offset in self._pending_acks.items() if offset < bound]
+        for callback in completed:
             if self._pending_acks.pop(callback, None) is not None:
                 callback(outcome)

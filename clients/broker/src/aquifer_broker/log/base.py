@@ -40,9 +40,11 @@ def admit_always() -> None:
 class Log(ABC):
     """A partition's log: a `PartitionLog` on disk, or the `Tail` of a coordinated partition.
 
-    Use it only in the event loop's thread.
+    A *tail* is an in-memory list of the batches that are in WAL files. Use a log only in the event
+    loop's thread.
 
     Attributes:
+        diskless: The part of the log whose batches are in WAL files.
         acknowledged_end: The offset after the last record that this broker has acknowledged to a
             producer. Only a tail can end below it.
     """
@@ -81,25 +83,28 @@ class Log(ABC):
 
     @property
     def kept_start_offset(self) -> int:
-        """See `BaseState.kept_start_offset`."""
+        """The log start, or the first deleted record that still waits to be tiered for the trash."""
         return self._state.kept_start_offset
 
     @property
     def held_start_offset(self) -> int:
-        """See `BaseState.held_start_offset`."""
+        """The first offset that a follower, or a copy to remote storage, can get from this broker."""
         return self._state.held_start_offset
 
     @property
     def undecided_deleted_offset(self) -> int | None:
-        """The first offset of a deleted transaction that is open, and keeps its records from being
-        tiered for the trash.
+        """The first offset of the oldest open transaction if that offset is deleted, or else None.
+
+        Deleted records are tiered so that the trash can keep them. A transaction that is open
+        between the kept start and the log start holds that up.
         """
         state = self._state
-        unstable = state.producers.first_unstable_offset
+        first_open_offset = state.producers.first_unstable_offset
         is_deleted = (
-            unstable is not None and state.kept_start_offset <= unstable < state.log_start_offset
+            first_open_offset is not None
+            and state.kept_start_offset <= first_open_offset < state.log_start_offset
         )
-        return unstable if is_deleted else None
+        return first_open_offset if is_deleted else None
 
     @property
     def high_watermark(self) -> int:
@@ -177,8 +182,9 @@ class Log(ABC):
         ]
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Calls back in the loop after every move of end offset, high watermark or last stable
-        offset; returns an unsubscribe function.
+        """Calls back after each move of the end offset, high watermark or last stable offset.
+
+        The callback runs in the event loop. Returns a function that unsubscribes.
         """
         return self.waiters.subscribe(callback)
 
@@ -191,7 +197,10 @@ class Log(ABC):
 
     @property
     def copyable_below(self) -> int:
-        """The offset after the last of the `copyable_segments`, or a higher one in the next rolled segment."""
+        """The offset below which whole segments may be copied to remote storage.
+
+        It is the end of the last of the `copyable_segments`, or lies in the next rolled segment.
+        """
         return self.active_base_offset
 
     @property
@@ -200,17 +209,19 @@ class Log(ABC):
         return self.diskless.released_offset
 
     def serve_remotely_below(self, offset: int) -> None:
-        """Raises the local log start to a released offset, because WAL files below it may be gone."""
+        """Raises the local log start to `offset`, because the WAL files below it may be gone.
+
+        The records below `offset` must be tiered or deleted.
+        """
         if offset > self._state.first_local_offset:
             self._state.first_local_offset = offset
             self.waiters.wake()
 
     def begin_epoch(self, epoch: int) -> None:
-        """Starts a leader epoch at the log end unless it is known already; `save_leader_epochs` or
-        a flush makes that durable.
+        """Starts a leader epoch at the log end, unless the log has that epoch or a later one.
 
-        Appends need not wait for it: crash recovery reads the epochs of unflushed batches from
-        their headers.
+        `save_leader_epochs` or a flush makes the epoch durable. Appends need not wait for either,
+        because crash recovery reads the epochs of unflushed batches from their headers.
         """
         if self.latest_epoch is None or self.latest_epoch < epoch:
             self._state.leader_epochs.assign(epoch, self._state.log_end_offset)
@@ -232,8 +243,10 @@ class Log(ABC):
         return False
 
     def read_now(self, offset: int, max_bytes: int, isolation: FetchIsolation) -> bytes | None:
-        """Returns all readable batches from an offset on if they are in memory and fit, as for a
-        reader that keeps up. Otherwise returns None.
+        """Returns all readable batches from `offset` on, without I/O, or else None.
+
+        This succeeds only if the batches are in memory and fit in `max_bytes`, as is usual for a
+        reader that keeps up.
         """
         return self.diskless.read_now(offset, max_bytes, isolation)
 
@@ -249,11 +262,14 @@ class Log(ABC):
         return
 
     def is_older_than(self, segment: WalBatches, wal_epoch: int, time_ms: int) -> bool:
-        """Whether a diskless segment was begun by a time, which has that WAL epoch."""
+        """Whether a diskless segment was begun by `time_ms`. `wal_epoch` is that time as a WAL epoch."""
         return segment.started_ms <= time_ms
 
     async def limit_rolled_batches(self, max_batches: int, in_use_since_ms: int) -> int:
-        """Frees the rolled segments that exceed a budget, if they are only in memory. Returns the batches kept."""
+        """Frees the memory of rolled segments beyond `max_batches`, and returns the batches kept.
+
+        Segments begun after `in_use_since_ms` are kept. A log on disk frees nothing, and returns 0.
+        """
         return 0
 
     @property
@@ -288,7 +304,13 @@ class Log(ABC):
         return self.move_log_start(offset, reason)
 
     def move_log_start(self, offset: int, reason: str) -> bool:
-        """Raises the log start like `increase_log_start_offset`, but only on this broker. Returns whether it moved."""
+        """Raises the log start on this broker only, and returns whether it moved.
+
+        `increase_log_start_offset` also records a tail's start in the journal.
+
+        Raises:
+            OffsetOutOfRangeError: `offset` is above the high watermark.
+        """
         state = self._state
         if offset > state.high_watermark:
             raise OffsetOutOfRangeError(
@@ -355,16 +377,17 @@ class Log(ABC):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
-        """Reads batches of one segment, from the one that holds `fetch_offset` up to the bound of
-        the isolation at most.
+        """Reads batches of one segment, from the batch that holds `fetch_offset`.
 
-        Only LOG_END returns placeholders. Other reads materialise them, and raise
-        `UnavailableError` if they cannot. They also start after empty batches, unless no records
-        follow.
+        The read ends at the bound of the isolation at the latest. Only a follower's read (LOG_END)
+        returns placeholders. Other reads return the real batches from the WAL files, and raise
+        `UnavailableError` if they cannot. Those reads also skip leading empty batches, unless no
+        records follow.
 
         Raises:
-            OffsetOutOfRangeError: outside [local_log_start_offset, log_end_offset]; the offset is
-                remote when log_start_offset <= fetch_offset < local_log_start_offset.
+            OffsetOutOfRangeError: The offset is outside [local_log_start_offset, log_end_offset].
+                It is in remote storage if log_start_offset <= fetch_offset <
+                local_log_start_offset.
         """
 
     @abstractmethod
@@ -379,8 +402,9 @@ class Log(ABC):
     def aborted_transactions(
         self, fetch_offset: int, upper_bound: int
     ) -> Sequence[AbortedTransaction]:
-        """The aborted transactions that local segments list for a remote read of [fetch_offset,
-        upper_bound) (Kafka's RemoteLogManager).
+        """Returns the aborted transactions in local segments that overlap [fetch_offset, upper_bound).
+
+        A read from remote storage needs them, as in Kafka's RemoteLogManager.
 
         Raises:
             CorruptIndexError: A transaction index is corrupt.
@@ -436,7 +460,10 @@ class Log(ABC):
         self._forget_deleted()
 
     def _forget_deleted(self) -> None:
-        """Drops the leader epochs below the kept start. A log on disk finds that start by them when it is opened."""
+        """Raises the local start to the kept start, and drops the leader epochs below that.
+
+        When a log on disk is opened, it derives its kept start from its earliest leader epoch.
+        """
         state = self._state
         offset = state.kept_start_offset
         state.first_local_offset = max(state.first_local_offset, offset)

@@ -48,18 +48,24 @@ class BaseState:
 
     @property
     def kept_start_offset(self) -> int:
-        """The log start or, while deleted records wait to be tiered for the trash, the first of them."""
+        """The first offset that the log must still keep, which is normally the log start.
+
+        If the topic has a trash, deleted records stay until they are tiered. The result is then the
+        first deleted record that is still local and not tiered yet.
+        """
         if (
             self.first_local_offset >= self.log_start_offset
             or not self.config.tiers_deleted_records
         ):
             return self.log_start_offset
-        untiered = max(self.highest_offset_in_remote_storage + 1, self.wal_released_offset)
-        return min(self.log_start_offset, max(self.first_local_offset, untiered))
+        first_untiered_offset = max(
+            self.highest_offset_in_remote_storage + 1, self.wal_released_offset
+        )
+        return min(self.log_start_offset, max(self.first_local_offset, first_untiered_offset))
 
     @property
     def held_start_offset(self) -> int:
-        """The first offset that a follower or a copy can get from this broker."""
+        """The first offset that a follower, or a copy to remote storage, can get from this broker."""
         kept = self.kept_start_offset
         return kept if kept < self.log_start_offset else self.local_log_start_offset
 
@@ -93,7 +99,10 @@ class BaseState:
         )
 
     def check_local(self, offset: int, isolation: FetchIsolation) -> None:
-        """Raises `OffsetOutOfRangeError` unless a read may begin at an offset."""
+        """Raises `OffsetOutOfRangeError` unless a local read may begin at `offset`.
+
+        A follower may also read deleted records that wait to be tiered for the trash.
+        """
         is_follower = isolation is FetchIsolation.LOG_END
         start = self.held_start_offset if is_follower else self.local_log_start_offset
         end = self.log_end_offset

@@ -14,6 +14,7 @@ class ChangedLogs[K]:
     def __init__(self) -> None:
         self._watched: dict[K, LogWaiters] = {}
         self._changed: dict[K, None] = {}
+        # The logs that will call `_on_change` at their next change.
         self._armed: set[LogWaiters] = set()
 
     def __len__(self) -> int:
@@ -42,7 +43,11 @@ class ChangedLogs[K]:
         return list(self._changed)
 
     def take(self) -> list[K]:
-        """Returns the changed logs. A change after the call is returned by the next one."""
+        """Returns the keys of the changed logs, and resets them to unchanged.
+
+        Each of those logs gets a one-time callback, so that the next call returns it if it changes
+        again.
+        """
         changed, self._changed = list(self._changed), {}
         for key in changed:
             if (waiters := self._watched[key]) not in self._armed:

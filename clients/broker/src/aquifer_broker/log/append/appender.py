@@ -100,7 +100,7 @@ def _admit(
     state: LogState,
     batches: Sequence[RecordBatch],
     markers: Sequence[EndTxnMarker | None],
-    stored: Coordinates | None,
+    coordinates: Coordinates | None,
     origin: AppendOrigin,
 ) -> AppendInfo | None:
     """Checks a leader's append against the producer state and, for a placeholder, the WAL floor.
@@ -109,13 +109,13 @@ def _admit(
     written. A failed check raises.
 
     Args:
-        stored: Where the first batch is in a WAL file, or None if it is not a placeholder. It is
+        coordinates: Where the first batch is in a WAL file, or None if it is not a placeholder. It is
             checked only in a client's append.
     """
     if origin is not AppendOrigin.CLIENT:
-        stored = None
-    if stored is not None and (earlier := find_commit(state, stored)) is not None:
-        return earlier
+        coordinates = None
+    if coordinates is not None and (earlier_append := find_commit(state, coordinates)) is not None:
+        return earlier_append
     for batch, marker in zip(batches, markers, strict=True):
         if (duplicate := state.producers.check(batch, origin, marker)) is not None:
             return AppendInfo(
@@ -126,8 +126,8 @@ def _admit(
                 size_bytes=0,
                 duplicate=True,
             )
-    if stored is not None:
-        check_above_floor(state, stored)
+    if coordinates is not None:
+        check_above_floor(state, coordinates)
     return None
 
 

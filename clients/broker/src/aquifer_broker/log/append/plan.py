@@ -52,7 +52,9 @@ def plan_leader_append(
     timestamp_type: TimestampType,
     now_ms: int,
 ) -> AppendPlan:
-    """Assigns offsets from `next_offset`. The record bytes are not copied unless the log sets the timestamps.
+    """Plans a leader's append: gives the batches `leader_epoch` and offsets from `next_offset` on.
+
+    The record bytes are not copied unless the topic uses LogAppendTime.
 
     Raises:
         StaleLeaderEpochError: The log has records of a higher leader epoch.
@@ -63,8 +65,10 @@ def plan_leader_append(
             f"append for leader epoch {leader_epoch}, the log is at {latest.epoch}",
             metadata={"given": str(leader_epoch), "current": str(latest.epoch)},
         )
-    begins = latest is None or leader_epoch > latest.epoch
-    epochs = [LeaderEpochEntry(leader_epoch, next_offset)] if begins and leader_epoch >= 0 else []
+    begins_epoch = latest is None or leader_epoch > latest.epoch
+    epochs = (
+        [LeaderEpochEntry(leader_epoch, next_offset)] if begins_epoch and leader_epoch >= 0 else []
+    )
     append_time_ms = now_ms if timestamp_type is TimestampType.LOG_APPEND_TIME else -1
     pieces: list[Buffer] = []
     batches: list[AppendedBatch] = []
@@ -111,6 +115,11 @@ def plan_replica_append(
 def _patched(
     batch: RecordBatch, base_offset: int, leader_epoch: int, append_time_ms: int
 ) -> list[Buffer]:
+    """Returns the buffers that make up a batch with its base offset and leader epoch set.
+
+    An `append_time_ms` of -1 keeps the producer's timestamps. Any other value is written into a
+    copy of the batch, because the CRC covers the timestamp.
+    """
     data = batch.data
     if append_time_ms < 0:
         length = batch.size_bytes - LOG_OVERHEAD_BYTES

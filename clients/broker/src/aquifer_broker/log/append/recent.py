@@ -7,13 +7,14 @@ from typing import Final
 from aquifer_core.formats.batches.checksum import Buffer
 
 _MEMORY_BYTES: Final = 32 << 20
-_APPEND_BYTES: Final = 256
+_OVERHEAD_BYTES: Final = 256
+"""The overhead that is counted for each kept append."""
 _MAX_APPEND_BYTES: Final = 128 << 10
 _APPENDS_PER_LOG: Final = 32
 
 
 class LastAppends:
-    """The last appends of one log, without a gap, each as its first offset, its end offset and its bytes."""
+    """The latest consecutive appends of one log, each as (first offset, end offset, bytes)."""
 
     __slots__ = ("appends",)
 
@@ -21,10 +22,13 @@ class LastAppends:
         self.appends: deque[tuple[int, int, bytes]] = deque(maxlen=_APPENDS_PER_LOG)
 
     def read(self, offset: int, bound: int, max_bytes: int) -> bytes | None:
-        """The bytes from `offset` up to `bound`, or None unless both are boundaries of kept appends
-        and the bytes fit in `max_bytes`.
+        """Returns the batches from `offset` up to the offset `bound`.
+
+        Returns None unless both offsets are boundaries of kept appends and the batches fit in
+        `max_bytes`.
         """
         pieces: list[bytes] = []
+        # Newest first: collecting begins at the append that ends at `bound`.
         for start, end, data in reversed(self.appends):
             if end == bound or pieces:
                 pieces.append(data)
@@ -41,26 +45,29 @@ class RecentAppends:
     __slots__ = ("_kept", "_size_bytes")
 
     def __init__(self) -> None:
+        # The log, end offset and counted bytes of each append, oldest first.
         self._kept: deque[tuple[LastAppends, int, int]] = deque()
         self._size_bytes = 0
 
     def add(
         self, log: LastAppends, offsets: range, pieces: Sequence[Buffer], size_bytes: int
     ) -> None:
-        """Keeps an append in memory.
+        """Keeps an append in memory, and drops the oldest appends of any log to make room.
 
-        A large one is skipped, because reading it from the page cache costs no more than copying it
-        here.
+        A large append is not kept, because reading it from the page cache costs no more than
+        copying it here. A log's kept appends must be consecutive, so they are cleared by an append
+        that is large or does not continue them.
         """
         appends = log.appends
         if size_bytes > _MAX_APPEND_BYTES or (appends and appends[-1][1] != offsets.start):
             appends.clear()
             return
         appends.append((offsets.start, offsets.stop, b"".join(pieces)))
-        self._kept.append((log, offsets.stop, size_bytes + _APPEND_BYTES))
-        self._size_bytes += size_bytes + _APPEND_BYTES
+        self._kept.append((log, offsets.stop, size_bytes + _OVERHEAD_BYTES))
+        self._size_bytes += size_bytes + _OVERHEAD_BYTES
         while self._size_bytes > _MEMORY_BYTES:
-            oldest, end_offset, weight = self._kept.popleft()
-            self._size_bytes -= weight
-            if oldest.appends and oldest.appends[0][1] == end_offset:
-                oldest.appends.popleft()
+            oldest_log, end_offset, counted_bytes = self._kept.popleft()
+            self._size_bytes -= counted_bytes
+            # The log may have dropped this append already.
+            if oldest_log.appends and oldest_log.appends[0][1] == end_offset:
+                oldest_log.appends.popleft()

@@ -28,7 +28,11 @@ class RequestBudgetError(InvalidRequestError):
 
 
 class RequestWork:
-    """Runs the validations of one request, which must come one at a time."""
+    """Runs the validations of one request, which must come one at a time.
+
+    The request has a *budget* of CPU time and of decompressed bytes, to which each validation is
+    charged.
+    """
 
     __slots__ = ("_client", "_cpu_s", "_decompressed_bytes", "_turn_ends_s")
 
@@ -62,11 +66,14 @@ class RequestWork:
 
     def run_inline[T](self, lane: Lane, work: Callable[..., T], *args: object) -> T:
         """Calls `work(meter, *args)` at once, and charges it to the request even if it fails."""
-        # The thread's CPU clock needs a system call.
+        # This uses elapsed time, because reading the thread's CPU clock needs a system call.
         return self._charged(time.perf_counter, lane, work, args)
 
     async def run_in_thread[T](self, lane: Lane, work: Callable[..., T], *args: object) -> T:
-        """Like `run_inline`, on the lane's threads. Clients that wait for them take turns."""
+        """Calls `work(meter, *args)` on one of the lane's threads, and charges it to the request.
+
+        A client may occupy or wait for only `threads_per_client` threads, so clients take turns.
+        """
         loop = asyncio.get_running_loop()
         share = asyncio.Semaphore(lane.threads_per_client)
         async with _shares.setdefault((loop, lane, self._client), share):
@@ -81,6 +88,7 @@ class RequestWork:
         work: Callable[..., T],
         args: tuple[object, ...],
     ) -> T:
+        """Calls `work` with a new meter, and charges its time and decompressed bytes to the request."""
         meter, started_s = LaneMeter(lane), clock()
         try:
             return work(meter, *args)

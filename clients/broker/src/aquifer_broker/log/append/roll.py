@@ -14,19 +14,21 @@ logger = structlog.get_logger(__name__)
 
 
 def roll_log(state: LogState, resources: LogResources, base_offset: int) -> LogSegment:
-    """Ends the active segment and starts one at an offset, with the producer snapshot of that offset.
+    """Ends the active segment, and returns a new one that starts at `base_offset` or the log end.
 
-    Does not fsync; `LogResources.on_rolled` triggers the flush. An empty active segment with the same base
-    offset is kept.
+    The higher of the two offsets is used, and a producer snapshot is written for it. An empty
+    active segment that starts there already is kept. Nothing is fsynced; `LogResources.on_rolled`
+    triggers the flush.
 
     Raises:
-        TooManyOpenFilesError: The active segment remains writable.
+        TooManyOpenFilesError: No descriptor was free. The active segment remains writable.
         OSError: The disk failed.
     """
     active = state.segments.active
     base_offset = max(base_offset, state.log_end_offset)
     if active.base_offset == base_offset:
         return active
+    # `finished` lists the segments whose final index entries still need an fsync.
     if active.prepare_end() and active not in state.finished:
         state.finished.append(active)
     with needs_free_file(state.directory):
@@ -36,7 +38,7 @@ def roll_log(state: LogState, resources: LogResources, base_offset: int) -> LogS
             state.directory, base_offset, state.config, now_ms=resources.clock.now_ms(), create=True
         )
     active.finish()
-    # Compaction may change a rolled segment.
+    # Compaction may change a rolled segment, so its appends must not be served from memory.
     state.recent.appends.clear()
     state.segments.add(segment)
     resources.on_rolled(state.topic_id_partition)
@@ -53,8 +55,9 @@ def roll_log(state: LogState, resources: LogResources, base_offset: int) -> LogS
 def delete_segments(
     state: LogState, resources: LogResources, segments: Sequence[LogSegment], reason: str
 ) -> None:
-    """Removes segments from the log at once; their files are deleted after `file.delete.delay.ms`,
-    so that readers can finish.
+    """Removes segments from the log at once, and schedules the deletion of their files.
+
+    The files stay for `file.delete.delay.ms`, so that readers can finish.
 
     Raises:
         OSError: The disk failed.

@@ -25,7 +25,11 @@ class CleanerCheckpoint(NamedTuple):
 
     @classmethod
     def load(cls, directory: Path, active_base_offset: int) -> CleanerCheckpoint:
-        """Reads the file, and resets it if it is damaged or ahead of the log. Blocks."""
+        """Reads the checkpoint of the log in `directory`, or returns the initial one. Blocks.
+
+        A file that is damaged, or that points beyond the base of the active segment, is overwritten
+        with the initial checkpoint.
+        """
         try:
             [(_, fields)] = parse_checkpoint((directory / _NAME).read_bytes(), _NAME, 2)
             checkpoint = cls(*map(int, fields))

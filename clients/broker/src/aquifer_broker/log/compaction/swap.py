@@ -49,7 +49,9 @@ def discard_staging(directory: Path) -> None:
 async def swap_segments(
     state: LogState, resources: LogResources, old: Sequence[LogSegment], staged: LogSegment
 ) -> None:
-    """Replaces consecutive segments. The caller excludes truncation, retention and moves.
+    """Replaces the consecutive segments `old` with `staged`, their compacted copy.
+
+    The caller ensures that no truncation, retention or move runs meanwhile.
 
     Raises:
         TooManyOpenFilesError: Nothing was changed.
@@ -63,8 +65,10 @@ async def swap_segments(
         try:
             await on_disk(flush_to_disk, descriptor)
         finally:
-            # Even when cancelled: the log must not change while a committed swap is pending.
+            # The rename has committed the swap. It is completed even if the task is cancelled,
+            # because the log must not change while a committed swap is pending.
             delete_segments(state, resources, old[1:], "compaction")
+            # `staged` has the first segment's base offset, so that producer snapshot stays.
             resources.cleaner.schedule(
                 old[0].mark_deleted(), state.config.file_delete_delay_ms, old[0].release
             )
@@ -87,6 +91,7 @@ def recover_swaps(directory: Path) -> None:
             continue
         base, end = map(int, match.groups())
         log_file = swap / segment_file_name(base, LOG_SUFFIX)
+        # Once the `.log` file has left the swap directory, the old segments are gone.
         if exists(log_file):
             _remove_segments(directory, base, end)
             log_file.rename(directory / log_file.name)
@@ -118,6 +123,7 @@ def recover_kafka_swaps(directory: Path) -> None:
             except CorruptRecordError as error:
                 logger.error("corrupt_swap_file_ignored", path=str(log_file), error=str(error))
                 continue
+        # The `.log` file is renamed first.
         for path in sorted(files, key=lambda file: LOG_SUFFIX not in file.suffixes):
             path.rename(path.with_suffix(""))
     fsync_directory(directory)
@@ -132,7 +138,10 @@ def _files_by_offset(directory: Path, suffix: str) -> dict[int, list[Path]]:
 
 
 def _verified_end(path: Path, base: int) -> int:
-    """The end of the offset range that a file replaces. An empty file replaces one segment."""
+    """Verifies every batch of a `.swap` file, and returns the end of the offsets that it replaces.
+
+    The end is exclusive. An empty file replaces only the segment at `base`.
+    """
     position, end = 0, base
     with closing(LogFile(path)) as file:
         while position < file.size_bytes:
@@ -145,6 +154,7 @@ def _verified_end(path: Path, base: int) -> int:
 
 
 def _remove_segments(directory: Path, base: int, end: int) -> None:
+    """Deletes the segments with base offsets in [base, end), but no snapshot or `.swap` file."""
     for path in list(directory.iterdir()):
         offset = parse_base_offset(path.name)
         if (

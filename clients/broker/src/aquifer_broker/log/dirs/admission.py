@@ -12,7 +12,9 @@ from aquifer_broker.log.errors import LogStorageError
 
 
 def admit_log_dirs(paths: Sequence[Path], open_dir: Callable[[Path], LogDir]) -> list[LogDir]:
-    """Returns those of `log.dirs` that `open_dir` can open and lock. Blocks.
+    """Opens and locks the entries of `log.dirs`, and gives each new dir an id. Blocks.
+
+    Returns the dirs that were opened. A dir whose disk fails to open is left out.
 
     Raises:
         InvalidConfigurationError: A dir belongs to another broker, or two share an id.
@@ -29,13 +31,14 @@ def admit_log_dirs(paths: Sequence[Path], open_dir: Callable[[Path], LogDir]) ->
         raise
     for log_dir in dirs:
         if log_dir.id == KafkaUuid.ZERO:
-            # It goes offline if it fails now.
+            # If the id cannot be written, the guard takes the dir offline.
             with suppress(LogStorageError), log_dir.guard:
                 log_dir.identify()
     return dirs
 
 
 def _check_ids(dirs: Sequence[LogDir]) -> None:
+    """Raises `InvalidConfigurationError` if two dirs have the same id. New dirs have none yet."""
     present: dict[KafkaUuid, LogDir] = {}
     for log_dir in dirs:
         other = present.setdefault(log_dir.id, log_dir)

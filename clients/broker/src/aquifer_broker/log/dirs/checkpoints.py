@@ -121,12 +121,13 @@ class DirCheckpoints:
             self.save()
 
     def _read(self, name: str) -> bool:
+        """Loads one checkpoint file, which may be missing. Returns False if it is corrupt."""
         try:
             self._offsets[name] = parse_offsets((self._path / name).read_bytes())
         except FileNotFoundError:
             pass
         except CorruptIndexError as error:
-            # Without it everything is recovered from the start, which is slow and safe.
+            # The dir then counts as unclean, so its logs are recovered, which is slow but safe.
             logger.error("checkpoint_corrupt", path=str(self._path / name), error=str(error))
             return False
         return True

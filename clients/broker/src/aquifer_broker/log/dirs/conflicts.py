@@ -17,7 +17,12 @@ _Key = tuple[str, int]
 
 
 class ConflictingLogs:
-    """Candidate directories of a partition's log, until the topic id, the cluster or the operator decides."""
+    """Holds the candidate directories of each partition whose log is ambiguous.
+
+    A partition has several candidates if it was found in more than one log dir. The conflict lasts
+    until the topic id, the cluster or the operator decides it. To *set aside* a directory is to
+    rename it to `*-stray`.
+    """
 
     def __init__(self, may_be_behind: Callable[[FoundLog], bool]) -> None:
         """`may_be_behind` returns whether a log may have continued in a dir that is offline or absent."""
@@ -40,26 +45,33 @@ class ConflictingLogs:
                 yield key
 
     def sort_out(self, key: _Key, candidates: Iterable[FoundLog]) -> FoundLog | None:
-        """Sets aside the leftovers of a move; returns the log if it is then unambiguous. Blocks."""
-        rivals = list(candidates)
-        while (copies := copies_of_one_move(rivals)) is not None:
+        """Sets aside the copies that an interrupted move has left, and returns the remaining log.
+
+        If several candidates remain, or the only one may have continued in an unavailable dir, they
+        are recorded as a conflict and the result is None. Blocks.
+        """
+        remaining = list(candidates)
+        while (copies := copies_of_one_move(remaining)) is not None:
             kept, other = copies
             logger.warning("moved_log_put_aside", path=str(other.path), kept=str(kept.path))
             _put_aside(key, other)
-            rivals.remove(other)
-        if len(rivals) == 1 and not self._may_be_behind(rivals[0]):
-            _end_move(rivals[0])
-            return rivals[0]
-        self._found[key] = rivals
+            remaining.remove(other)
+        if len(remaining) == 1 and not self._may_be_behind(remaining[0]):
+            _end_move(remaining[0])
+            return remaining[0]
+        self._found[key] = remaining
         return None
 
     def settle(
         self, topic_id_partition: TopicIdPartition, chosen: LogDir | None, *, is_all_read: bool
     ) -> FoundLog | None:
-        """Sets aside directories of other topic ids and returns the partition's log, if any. Idempotent. Blocks.
+        """Ends a conflict once the partition's topic id is known, and returns its log, if any.
+
+        Directories of other topic ids are set aside, as are all outside `chosen`. Idempotent.
+        Blocks.
 
         Args:
-            chosen: The dir that has the current log, if that is known.
+            chosen: The log dir that has the current log, if that is known.
             is_all_read: Whether every entry of `log.dirs` could be read.
 
         Raises:
@@ -67,20 +79,22 @@ class ConflictingLogs:
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         rivals = self._found.get(key, [])
-        ours = [rival for rival in rivals if rival.topic_id in (None, topic_id_partition.topic_id)]
-        ours = [rival for rival in ours if chosen in (None, rival.log_dir)]
-        if len(ours) == 1 and not is_all_read and self._may_be_behind(ours[0]):
+        matching = [
+            rival for rival in rivals if rival.topic_id in (None, topic_id_partition.topic_id)
+        ]
+        matching = [rival for rival in matching if chosen in (None, rival.log_dir)]
+        if len(matching) == 1 and not is_all_read and self._may_be_behind(matching[0]):
             raise LogStorageError(
                 f"{topic_id_partition} may have newer records in an unavailable log dir, directory"
-                f" id {ours[0].moving_to}: it was being moved there from {ours[0].path}"
+                f" id {matching[0].moving_to}: it was being moved there from {matching[0].path}"
             )
-        if len(ours) > 1:
+        if len(matching) > 1:
             raise LogStorageError(
                 f"{topic_id_partition} is in several log dirs,"
-                f" {' and '.join(str(candidate.path) for candidate in ours)}: cannot determine which copy is"
+                f" {' and '.join(str(candidate.path) for candidate in matching)}: cannot determine which copy is"
                 " current; move the outdated ones out of their log dirs and restart the broker"
             )
-        kept = ours[0] if ours else None
+        kept = matching[0] if matching else None
         self.disown(key, keep=kept)
         if kept is not None:
             _end_move(kept)

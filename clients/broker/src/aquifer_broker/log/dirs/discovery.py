@@ -32,7 +32,10 @@ class FoundLog:
 
     @classmethod
     def read(cls, log_dir: LogDir, path: Path) -> FoundLog:
-        """Inspects a directory. After a disk failure, its state is unknown. Blocks."""
+        """Inspects a partition's directory. Blocks.
+
+        If the disk fails, the result has no topic id, markers or segments.
+        """
         try:
             with log_dir.guard:
                 segments = sorted(file for file in path.iterdir() if file.suffix == LOG_SUFFIX)
@@ -56,11 +59,11 @@ class FoundLog:
 
 
 def copies_of_one_move(logs: Iterable[FoundLog]) -> tuple[FoundLog, FoundLog] | None:
-    """Finds two copies that a crash during a move has left, and returns the one to keep and the one
-    to set aside, or else None.
+    """Finds the two copies of a log that a crash during a move has left, if there are any.
 
-    The log continues in the new directory only after a complete copy, and in the old one only after
-    a failed move, so the longer copy is authoritative.
+    Returns the copy to keep and the copy to set aside, or None. The log continues in the new
+    directory only after a complete copy, and in the old one only after a failed move, so the longer
+    copy is authoritative.
     """
     candidates = list(logs)
     for new in candidates:
