@@ -52,6 +52,10 @@ class StorageGuard:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        """Takes the dir offline after a disk error, and raises `LogStorageError` in its place.
+
+        A cancellation that carries a disk error also takes the dir offline, but is not replaced.
+        """
         failure = _disk_failure(error)
         if failure is not None:
             self.fail(failure)
@@ -65,7 +69,12 @@ class StorageGuard:
 
 
 def _disk_failure(error: BaseException | None) -> OSError | None:
-    """The disk error in an exception: itself, or one that occurred after the caller was cancelled."""
+    """Returns the disk error that an exception stands for, or None.
+
+    That is the exception itself if it is an `OSError` other than a timeout. For a cancellation it
+    is the cause, because `on_disk` attaches a failure that came after its caller was cancelled. A
+    lack of file descriptors does not count in that case.
+    """
     cancelled = isinstance(error, asyncio.CancelledError)
     failure = error.__cause__ if error is not None and cancelled else error
     if not isinstance(failure, OSError) or isinstance(failure, TimeoutError):
@@ -74,9 +83,10 @@ def _disk_failure(error: BaseException | None) -> OSError | None:
 
 
 class LogGuard:
-    """Extends the log dir's guard to reject access to a removed log.
+    """Extends the log dir's guard to reject access to a log that is *retired*: closed or deleted.
 
-    It calls `on_idle` whenever its last block ends, when no thread has the log's files.
+    Work on the log's files runs inside a `with` block of this guard. `on_idle` is called
+    whenever the last open block ends, so that no thread is using the files.
     """
 
     __slots__ = ("_dir_guard", "_name", "_users", "on_idle", "retired")
@@ -109,6 +119,11 @@ class LogGuard:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        """Passes a disk error on to the log dir's guard, unless the log is retired.
+
+        The files of a retired log may be gone, so its errors become `NotLeaderError` and leave the
+        dir online. A cancellation is never replaced.
+        """
         self._users -= 1
         if self.on_idle is not None and not self._users:
             self.on_idle()

@@ -45,14 +45,16 @@ def take_inventory(log_dirs: Sequence[Path]) -> Inventory:
         meta = _read(log_dir / files.META_PROPERTIES_NAME, parse_meta_properties)
         if meta is not None and not inventory.cluster_id:
             inventory.cluster_id = meta.cluster_id or ""
-        starts = _read(log_dir / files.LOG_START_OFFSET_CHECKPOINT_NAME, parse_offsets) or {}
+        log_starts = _read(log_dir / files.LOG_START_OFFSET_CHECKPOINT_NAME, parse_offsets) or {}
         for path in _children(log_dir):
             if key := files.parse_partition_directory(path.name):
-                if log := _describe(path, key, starts.get(key, 0)):
+                if log := _describe(path, key, log_starts.get(key, 0)):
                     inventory.logs[path] = log
             elif (key := _stray_partition(path.name)) and (log := _describe(path, key, 0)):
                 strays[path] = log
-    by_age = sorted(
+    # Of several strays of one partition, the dict below keeps the last in this order. It prefers
+    # a stray with records, then the highest leader epoch, then the latest change.
+    strays_best_last = sorted(
         strays,
         key=lambda path: (
             not strays[path].empty,
@@ -60,12 +62,13 @@ def take_inventory(log_dirs: Sequence[Path]) -> Inventory:
             strays[path].modified_ms,
         ),
     )
-    newest = {(strays[path].topic_id, strays[path].partition): path for path in by_age}
+    newest = {(strays[path].topic_id, strays[path].partition): path for path in strays_best_last}
     inventory.strays = {path: strays[path] for path in newest.values() if strays[path].topic_id}
     return inventory
 
 
 def _stray_partition(name: str) -> tuple[str, int] | None:
+    """Returns the topic and partition in the name of a `*-stray` directory, or None."""
     match = _STRAY_NAME.fullmatch(name)
     # A name of the maximum length may have lost digits of its partition number.
     return (
@@ -74,6 +77,10 @@ def _stray_partition(name: str) -> tuple[str, int] | None:
 
 
 def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalLog | None:
+    """Describes the log in a directory, or returns None if it has no segment.
+
+    `key` is the topic name and the partition number.
+    """
     segments = sorted(file for file in _children(path) if file.suffix == files.LOG_SUFFIX)
     if not segments:
         return None
@@ -101,7 +108,7 @@ def _describe(path: Path, key: tuple[str, int], log_start_offset: int) -> LocalL
 def _has_placeholders(segment: Path) -> bool:
     """Whether a segment file holds placeholders.
 
-    Its first data batch decides, because they are never mixed with inline records.
+    The first data batch decides, because a segment never mixes placeholders with inline records.
     """
     with suppress(OSError, CorruptRecordError), segment.open("rb", buffering=0) as file:
         position = 0

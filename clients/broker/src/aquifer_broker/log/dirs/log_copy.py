@@ -69,6 +69,8 @@ class LogCopy:
                 try:
                     total += await self._copy_segment(segment, descriptor, end, throttle)
                 except LogStorageError:
+                    # A truncation meanwhile explains a short read. The next call copies the
+                    # segment again.
                     if segment.log_file.truncations == truncations:
                         raise
         return total
@@ -76,6 +78,10 @@ class LogCopy:
     async def _copy_segment(
         self, segment: LogSegment, descriptor: int, end: int, throttle: TokenBucket
     ) -> int:
+        """Copies a segment's remaining bytes up to the position `end`, and returns their number.
+
+        At least one step runs even if nothing remains, which creates the file of an empty segment.
+        """
         truncations = segment.log_file.truncations
         first = position = self._copied_bytes(segment)
         while True:
@@ -98,7 +104,7 @@ class LogCopy:
         return size if source is segment and truncations == segment.log_file.truncations else 0
 
     async def finish(self) -> None:
-        """Copies the rest, the indexes, snapshots and checkpoints; everything is durable afterwards."""
+        """Copies the remaining records, the indexes, snapshots and checkpoints, all durably."""
         await self.copy_new()
         segments = list(self._state.segments)
         epochs = format_leader_epochs(self._state.leader_epochs.entries)
@@ -116,14 +122,19 @@ class LogCopy:
         return self.target / segment.log_file.path.name
 
     def _copy_rest(self, segments: list[LogSegment], epochs: bytes) -> None:
-        wanted = {self._path(segment).name for segment in segments}
+        """Flushes the copied `.log` files, and writes all other files of the log to the target. Blocks.
+
+        `epochs` is the content of the leader epoch checkpoint.
+        """
+        current_names = {self._path(segment).name for segment in segments}
         for path in list(self.target.iterdir()):
-            if path.name not in wanted:
+            if path.name not in current_names:
                 # Retention dropped the segment after it was copied.
                 path.unlink()
         for segment in segments:
             fsync_path(self._path(segment))
             snapshot = snapshot_path(self._state.directory, segment.base_offset)
+            # The first of a segment's files is the `.log` file, which is copied already.
             for path in (*segment.files()[1:], snapshot):
                 if exists(path):
                     write_atomically(self.target / path.name, _read(path))
@@ -141,6 +152,7 @@ class LogCopy:
 
 
 def _copy_range(source: int, target: Path, start: int, end: int) -> None:
+    """Copies the bytes [start, end) of `source` to `target`, after truncating that to `start`."""
     descriptor = os.open(target, os.O_WRONLY | os.O_CREAT, 0o644)
     try:
         os.ftruncate(descriptor, start)

@@ -89,6 +89,7 @@ class LogDir:
                 marker = path / CLEAN_SHUTDOWN_NAME
                 self.was_clean = exists(marker)
                 self.previous_broker_epoch = _read_broker_epoch(marker)
+                # The marker is written again only if this process shuts down cleanly.
                 marker.unlink(missing_ok=True)
                 if not self.checkpoints.read():
                     self.was_clean = False
@@ -136,7 +137,10 @@ class LogDir:
         return path
 
     def create_stray(self, partition: TopicIdPartition) -> Path:
-        """Creates the directory of a new replica of a hidden topic. Blocks."""
+        """Creates and returns the directory of a new replica of a hidden topic. Blocks.
+
+        It is named `*-stray`, because another topic may have the partition's usual name.
+        """
         name = partition_directory(partition.topic, partition.partition)
         path = self.path / unique_name(name, STRAY_SUFFIX)
         path.mkdir()
@@ -170,13 +174,13 @@ class LogDir:
         fsync_directory(self.path)
 
     def withdraw(self, future: Path, final: Path) -> None:
-        """Undoes the rename of `install_future`. Idempotent. Blocks.
+        """Renames a moved log from `final` back to `future`, undoing `install_future`. Idempotent.
 
-        Rename before deleting, so that a crash cannot leave a partial log under the final name. A
-        failure leaves the whole log.
+        The directory is renamed before it is deleted, so that a crash cannot leave a partial log
+        under the final name. A failure is logged, and leaves the whole log there. Blocks.
         """
         if exists(future):
-            # The directory with the final name does not belong to this move.
+            # There is no rename to undo, so a directory at `final` does not belong to this move.
             return
         try:
             final.rename(future)
@@ -207,6 +211,10 @@ class LogDir:
             ) from error
 
     def _read_identity(self) -> None:
+        """Reads the dir's id from `meta.properties`, and checks that the dir is this broker's.
+
+        A dir without the file is new, and keeps the zero id. A file without an id gets one.
+        """
         path = self.path / META_PROPERTIES_NAME
         try:
             meta = parse_meta_properties(path.read_bytes())
@@ -251,12 +259,16 @@ def read_topic_id(directory: Path) -> KafkaUuid | None:
 
 
 def is_emptied(directory: Path) -> bool:
-    """Whether a partition's directory has no segment, and no sign that the broker itself has
-    removed the last one. Blocks.
+    """Whether a partition's directory is missing, or somebody else has removed its segments. Blocks.
+
+    Before the broker itself removes the last segment of a tiered log, it writes the
+    `REMOTE_CHECK_NAME` marker. A directory with that marker does not count as emptied.
     """
     try:
         with os.scandir(directory) as entries:
-            return not any(LOG_SUFFIX in e.name or e.name == REMOTE_CHECK_NAME for e in entries)
+            return not any(
+                LOG_SUFFIX in entry.name or entry.name == REMOTE_CHECK_NAME for entry in entries
+            )
     except OSError as error:
         # Opening the log deals with any other failure.
         return isinstance(error, FileNotFoundError)

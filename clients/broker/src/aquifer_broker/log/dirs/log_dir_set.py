@@ -28,11 +28,15 @@ _Key = tuple[str, int]
 
 
 class LogDirSet:
-    """Log dirs in the order configured. Methods that block say so.
+    """The broker's log dirs, in the order configured, and the log dir of each partition.
+
+    A *log dir* is an entry of `log.dirs`, and a *directory* is one partition's folder in it. A
+    `key` is a topic name and a partition number. A partition is *unsettled* while it is not known
+    which of its directories holds its log. Methods that block say so.
 
     Attributes:
-        broker_epoch: recorded in the clean-shutdown markers.
-        leftovers: directories found at the start that are to be removed.
+        broker_epoch: The epoch to record in the clean-shutdown markers.
+        leftovers: Directories found at the start that are to be removed.
     """
 
     def __init__(
@@ -50,13 +54,13 @@ class LogDirSet:
         self._on_offline = on_offline
         self._dirs: list[LogDir] = []
         # Any log may be in a dir that was unreadable at the start.
-        self._unread: Sequence[str] = ()
+        self._unreadable_paths: Sequence[str] = ()
         self._dir_by_partition: dict[_Key, LogDir] = {}
         # Includes new logs that `prepare` has not finished.
-        self._load: defaultdict[LogDir, set[_Key]] = defaultdict(set)
+        self._partitions_in: defaultdict[LogDir, set[_Key]] = defaultdict(set)
         self._topic_ids: dict[_Key, KafkaUuid | None] = {}
-        self._rivals = ConflictingLogs(self._may_be_behind)
-        self._refused: dict[_Key, str] = {}
+        self._conflicts = ConflictingLogs(self._may_be_behind)
+        self._refusal_reasons: dict[_Key, str] = {}
         self._moving: set[_Key] = set()
         self.broker_epoch = -1
         self.leftovers: list[Path] = []
@@ -73,7 +77,9 @@ class LogDirSet:
             with suppress(LogStorageError), log_dir.guard:
                 for key, path in self._scan_dir(log_dir):
                     locations[key].append((log_dir, path))
-        self._unread = [str(path) for path, _, is_online in self.states() if not is_online]
+        self._unreadable_paths = [
+            str(path) for path, _, is_online in self.states() if not is_online
+        ]
         for key, places in locations.items():
             self._adopt(key, places)
         if not self.online:
@@ -103,7 +109,7 @@ class LogDirSet:
         epochs = {
             log_dir.previous_broker_epoch if log_dir.was_clean else -1 for log_dir in self._dirs
         }
-        return epochs.pop() if len(epochs) == 1 and not self._unread else -1
+        return epochs.pop() if len(epochs) == 1 and not self._unreadable_paths else -1
 
     def stored(self) -> dict[_Key, KafkaUuid | None]:
         """Every partition that has one directory, with its topic id where it can be read."""
@@ -111,7 +117,7 @@ class LogDirSet:
 
     def unsettled(self) -> Collection[_Key]:
         """Partitions with several candidate directories."""
-        return self._rivals.partitions
+        return self._conflicts.partitions
 
     def has(self, key: _Key) -> bool:
         """Whether a partition has one directory."""
@@ -126,33 +132,42 @@ class LogDirSet:
         return self._dir_by_partition[key]
 
     def copies(self, partition: TopicIdPartition) -> list[tuple[LogDir, Path]]:
-        """The directories under a partition's name that may be its log, except one that it was
-        leaving for a dir that is absent.
+        """Returns each directory with the partition's name that may hold its log, with its log dir.
+
+        A directory of another topic id is left out. So is one from which the log was being moved to
+        a log dir that is now offline or absent.
         """
-        key, own = (partition.topic, partition.partition), (None, partition.topic_id)
+        # A topic id of None could not be read, so it may be this partition's.
+        key, matching_ids = (partition.topic, partition.partition), (None, partition.topic_id)
         if (log_dir := self._dir_by_partition.get(key)) is not None:
-            is_own = self._topic_ids.get(key) in own
-            return [(log_dir, log_dir.path / partition_directory(*key))] if is_own else []
-        rivals = (rival for rival in self._rivals.of(key) if rival.topic_id in own)
-        return [(rival.log_dir, rival.path) for rival in rivals if not self._may_be_behind(rival)]
+            id_matches = self._topic_ids.get(key) in matching_ids
+            return [(log_dir, log_dir.path / partition_directory(*key))] if id_matches else []
+        candidates = (found for found in self._conflicts.of(key) if found.topic_id in matching_ids)
+        return [
+            (found.log_dir, found.path) for found in candidates if not self._may_be_behind(found)
+        ]
 
     def check_online(self, key: _Key) -> None:
         """Raises `LogStorageError` if a partition's log dir is offline, or if the partition was refused a directory."""
         if (log_dir := self._dir_by_partition.get(key)) is not None:
             log_dir.guard.check()
-        elif key in self._refused:
-            raise LogStorageError(self._refused[key])
+        elif key in self._refusal_reasons:
+            raise LogStorageError(self._refusal_reasons[key])
 
     def settle(self, topic_id_partition: TopicIdPartition, chosen: LogDir | None = None) -> None:
-        """Resolves a partition found in several dirs by setting aside other topic ids, or all but
-        the `chosen` dir's. Idempotent. Blocks.
+        """Decides which directory holds the log of an unsettled partition. Idempotent. Blocks.
+
+        Directories of other topic ids are renamed to `*-stray`, as are all outside the log dir
+        `chosen`, if that is given.
 
         Raises:
-            LogStorageError: Several have this topic id; an operator must choose.
+            LogStorageError: Several directories have this topic id; an operator must choose.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         try:
-            kept = self._rivals.settle(topic_id_partition, chosen, is_all_read=not self._unread)
+            kept = self._conflicts.settle(
+                topic_id_partition, chosen, is_all_read=not self._unreadable_paths
+            )
         except LogStorageError as error:
             self._refuse(key, error.message)
         if kept is not None:
@@ -161,31 +176,33 @@ class LogDirSet:
 
     def disown(self, key: _Key) -> None:
         """Renames all directories of an unsettled partition to `*-stray`. Idempotent. Blocks."""
-        self._rivals.disown(key)
+        self._conflicts.disown(key)
 
     def choose(
         self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool = False
     ) -> LogDir:
-        """The dir that holds a partition, else the requested one, else the one with the fewest partitions.
+        """Returns the log dir for a partition.
+
+        That is the log dir that holds it, else `wanted`, else the one with the fewest partitions.
 
         Args:
-            wanted: The dir for a partition that no dir has yet.
+            wanted: The log dir to use if none has the partition yet.
             is_new: The partition has certainly never been on this broker.
 
         Raises:
-            LogStorageError: The chosen dir is offline, or all are; or the log may be in an unreadable dir; or
-                another partition has its directory name.
-            InvalidConfigurationError: The requested dir is not in `log.dirs`.
+            LogStorageError: The chosen dir is offline, or all are; or the log may be in an
+                unreadable dir; or another partition has its directory name.
+            InvalidConfigurationError: `wanted` is not in `log.dirs`.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         log_dir = self._dir_by_partition.get(key)
         if log_dir is not None:
             log_dir.guard.check()
             return log_dir
-        if self._unread and not is_new:
+        if self._unreadable_paths and not is_new:
             self._refuse(
                 key,
-                f"{topic_id_partition} is not in any online log dir, and may be in {', '.join(self._unread)}",
+                f"{topic_id_partition} is not in any online log dir, and may be in {', '.join(self._unreadable_paths)}",
             )
         if wanted is not None:
             log_dir = self.find(wanted)
@@ -193,7 +210,7 @@ class LogDirSet:
             return log_dir
         if not self.online:
             raise LogStorageError("every log dir is offline")
-        log_dir = min(self.online, key=lambda online: len(self._load[online]))
+        log_dir = min(self.online, key=lambda online: len(self._partitions_in[online]))
         self._check_name_is_free(log_dir, key)
         self._count_in(log_dir, key)
         return log_dir
@@ -206,10 +223,11 @@ class LogDirSet:
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         path = log_dir.create_partition(*key, topic_id_partition.topic_id)
+        # A log that has returned from the trash still has the trash's note file.
         (path / NOTE_NAME).unlink(missing_ok=True)
         self._set_dir(key, log_dir)
         self._topic_ids[key] = topic_id_partition.topic_id
-        self._refused.pop(key, None)
+        self._refusal_reasons.pop(key, None)
         return path
 
     def prepare_stray(self, topic_id_partition: TopicIdPartition) -> tuple[LogDir, Path]:
@@ -218,24 +236,26 @@ class LogDirSet:
         Raises:
             LogStorageError: The log may be in an unreadable dir, or no dir can take it.
         """
-        if self._unread or not self.online:
+        if self._unreadable_paths or not self.online:
             raise LogStorageError(f"{topic_id_partition} may be in a log dir that is offline")
-        log_dir = min(self.online, key=lambda online: len(self._load[online]))
+        log_dir = min(self.online, key=lambda online: len(self._partitions_in[online]))
         with log_dir.guard, needs_free_file(log_dir.path):
             return log_dir, log_dir.create_stray(topic_id_partition)
 
     def put_aside(self, key: _Key, suffix: str) -> Path | None:
-        """Renames a partition's directory and forgets it; None when there is none. Blocks.
+        """Renames a partition's directory with `suffix`, and forgets the partition. Blocks.
+
+        Returns the new path, or None if there was no directory.
 
         Raises:
-            LogStorageError: The dir is offline; the partition is forgotten anyway.
-            TooManyOpenFilesError: It was renamed, but not durably.
+            LogStorageError: The log dir is offline; the partition is forgotten anyway.
+            TooManyOpenFilesError: The directory was renamed, but not durably.
         """
         log_dir = self._dir_by_partition.pop(key, None)
         self._topic_ids.pop(key, None)
         if log_dir is None:
             return None
-        self._load[log_dir].discard(key)
+        self._partitions_in[log_dir].discard(key)
         log_dir.checkpoints.forget(key)
         with log_dir.guard:
             path = log_dir.path / partition_directory(*key)
@@ -282,22 +302,26 @@ class LogDirSet:
         self._count_in(log_dir, key)
 
     def _count_in(self, log_dir: LogDir, key: _Key) -> None:
-        self._load[log_dir].add(key)
+        self._partitions_in[log_dir].add(key)
         for other in self._dirs:
             if other is not log_dir:
-                self._load[other].discard(key)
+                self._partitions_in[other].discard(key)
 
     def _finish(
         self, log_dir: LogDir, logs: Collection[CheckpointedLog], failed: Collection[Path]
     ) -> None:
-        here = [log for log in logs if log.directory.parent == log_dir.path]
-        opened = {(log.topic_id_partition.topic, log.topic_id_partition.partition) for log in here}
+        """Writes a log dir's checkpoints at shutdown, and marks it clean if no log needs recovery."""
+        open_logs_here = [log for log in logs if log.directory.parent == log_dir.path]
+        opened = {
+            (log.topic_id_partition.topic, log.topic_id_partition.partition)
+            for log in open_logs_here
+        }
         stored = {key for key, holder in self._dir_by_partition.items() if holder is log_dir}
-        unopened = stored.union(self._rivals.in_dir(log_dir)) - opened
+        unopened = stored.union(self._conflicts.in_dir(log_dir)) - opened
         with log_dir.guard:
-            log_dir.checkpoints.take(here)
+            log_dir.checkpoints.take(open_logs_here)
             log_dir.checkpoints.save()
-            # A log that was never opened keeps its clean or unclean state.
+            # A log that was never opened has not been recovered, so an unclean dir stays unclean.
             if log_dir.path not in failed and (log_dir.was_clean or not unopened):
                 log_dir.mark_clean(self.broker_epoch)
 
@@ -310,22 +334,34 @@ class LogDirSet:
         )
 
     def _check_name_is_free(self, log_dir: LogDir, key: _Key) -> None:
+        """Refuses a partition whose directory name differs only in case from one in the log dir.
+
+        This matters only on a file system that ignores case.
+        """
         if not log_dir.ignores_case:
             return
         topic, partition = key
-        for other, number in tuple(self._load[log_dir]):
-            if number == partition and other != topic and other.lower() == topic.lower():
+        for other_topic, other_partition in tuple(self._partitions_in[log_dir]):
+            if (
+                other_partition == partition
+                and other_topic != topic
+                and other_topic.lower() == topic.lower()
+            ):
                 self._refuse(
                     key,
-                    f"topics {topic!r} and {other!r} would share a directory in {log_dir.path}, whose"
+                    f"topics {topic!r} and {other_topic!r} would share a directory in {log_dir.path}, whose"
                     " file system ignores case: delete the new topic and choose another name",
                 )
 
     def _refuse(self, key: _Key, why: str) -> NoReturn:
-        self._refused[key] = why
+        self._refusal_reasons[key] = why
         raise LogStorageError(why)
 
     def _scan_dir(self, log_dir: LogDir) -> Iterable[tuple[_Key, Path]]:
+        """Yields the key and directory of each partition in a log dir, at the start.
+
+        It also records their topic ids, their unfinished moves and the log dir's leftovers.
+        """
         self.leftovers += log_dir.leftovers()
         partitions = log_dir.partitions()
         log_dir.checkpoints.keep_only(partitions)
@@ -336,11 +372,15 @@ class LogDirSet:
             yield key, path
 
     def _adopt(self, key: _Key, places: Sequence[tuple[LogDir, Path]]) -> None:
+        """Records the log dir of a partition that was found in `places` at the start.
+
+        With several places or an unfinished move, the partition may remain unsettled.
+        """
         if len(places) == 1 and key not in self._moving:
             self._set_dir(key, places[0][0])
             return
         del self._topic_ids[key]
-        kept = self._rivals.sort_out(
+        kept = self._conflicts.sort_out(
             key, [FoundLog.read(log_dir, path) for log_dir, path in places]
         )
         if kept is not None:

@@ -21,17 +21,20 @@ async def install_copy(
     log_dir: LogDir,
     resources: LogResources,
 ) -> LogState:
-    """Renames a finished copy into place and loads it; a failure undoes the rename.
+    """Renames a finished copy to `final`, and returns the state that is loaded from it.
+
+    The source first gets a marker, which says that the log may continue in the target log dir. A
+    failure undoes the rename and removes the marker.
 
     Args:
         log: The source log, which must not change during the call.
-        guard: Guard of the source log dir.
-        log_dir: The containing log dir, which gets the log's checkpoints.
-        resources: Resources of the target log dir.
+        guard: The guard of the source log dir.
+        log_dir: The target log dir, which gets the log's checkpoints.
+        resources: The resources of the target log dir.
 
     Raises:
-        LogStorageError: The old log dir failed.
-        OSError: The new log dir failed.
+        LogStorageError: The source log dir failed.
+        OSError: The target log dir failed.
     """
     checkpoints = LogCheckpoints(
         clean_shutdown=True,

@@ -22,11 +22,11 @@ _TEMPORARY_PREFIX: Final = "aquifer-broker-"
 
 @contextmanager
 def scratch_dirs(parents: Sequence[Path]) -> Iterator[tuple[Path, ...]]:
-    """An empty, locked directory `SCRATCH_NAME` in each parent, or without parents in a temporary
-    one. Blocks.
+    """Yields an empty, locked directory named `SCRATCH_NAME` in each of `parents`. Blocks.
 
-    Nothing else in a parent is ever deleted. A forked process that leaves the context does not
-    empty the directories in `parents`.
+    Without parents, a temporary directory serves as the only parent. The directories are emptied
+    again on exit, but nothing else in a parent is ever deleted. A forked process that leaves the
+    context does not empty the directories in `parents`.
 
     Raises:
         InvalidConfigurationError: A parent is another broker's, or is not writable.
@@ -46,6 +46,7 @@ def scratch_dirs(parents: Sequence[Path]) -> Iterator[tuple[Path, ...]]:
 
 @contextmanager
 def _emptied(parent: Path) -> Iterator[Path]:
+    """Yields the locked scratch directory in `parent`, and empties it on entry and on exit."""
     if exists(parent / META_PROPERTIES_NAME):
         remedy = "it holds the logs of a broker that is not stateless; use another directory"
         raise refusal(_KEY, str(parent), remedy)
@@ -58,11 +59,12 @@ def _emptied(parent: Path) -> Iterator[Path]:
             remedy = "another process uses it; stop it or use another directory"
             raise refusal(_KEY, str(parent), remedy) from error
         _empty(path)
-        owner = os.getpid()
+        owner_pid = os.getpid()
         try:
             yield path
         finally:
-            if os.getpid() == owner:
+            # A forked child must not empty the directory that its parent is using.
+            if os.getpid() == owner_pid:
                 with suppress(OSError):  # the next start empties it
                     _empty(path)
 
@@ -71,13 +73,14 @@ def _emptied(parent: Path) -> Iterator[Path]:
 def _temporary() -> Iterator[Path]:
     """Creates a temporary directory, after deleting those that killed brokers left."""
     pattern = f"{_TEMPORARY_PREFIX}*/{SCRATCH_NAME}/{META_PROPERTIES_NAME}"
-    # That file is written under the lock, so a directory that is only being made does not match.
+    # A running broker holds its directory's lock. It writes `meta.properties` only after locking,
+    # so a directory that is still being created does not match the pattern.
     for meta_file in Path(tempfile.gettempdir()).glob(pattern):
         with suppress(OSError), _locked(meta_file.parent):
-            owner = meta_file.parent.parent
-            if not owner.is_symlink() and owner.stat().st_uid == os.getuid():
+            temporary_dir = meta_file.parent.parent
+            if not temporary_dir.is_symlink() and temporary_dir.stat().st_uid == os.getuid():
                 shutil.rmtree(meta_file.parent)
-                owner.rmdir()
+                temporary_dir.rmdir()
     with tempfile.TemporaryDirectory(prefix=_TEMPORARY_PREFIX, ignore_cleanup_errors=True) as name:
         yield Path(name)
 

@@ -30,26 +30,32 @@ class Space(NamedTuple):
         return self.free_bytes < min(self.total_bytes // 1000, _WRITE_BYTES)
 
     def worth_erasing[K](self, sizes: Mapping[K, int]) -> list[K]:
-        """Returns the first of these logs that must go for a tenth of the disk to be free.
+        """Returns the logs to erase so that a tenth of the disk becomes free.
 
-        The smallest stay, as long as together they would add at most a tenth to the free space, or
-        take at most a thousandth of the disk.
+        `sizes` has the size of each log that may be erased, oldest first, and logs are chosen in
+        that order. The smallest logs are spared, as long as together they would add at most a tenth
+        to the free space, or take at most a thousandth of the disk.
         """
-        useless_bytes = max(self.free_bytes // 10, self.total_bytes // 1000)
-        by_size = sorted(sizes, key=sizes.__getitem__, reverse=True)[::-1]  # the newer one first
-        sums = dict(zip(by_size, accumulate(map(sizes.__getitem__, by_size)), strict=True))
-        chosen, spare_bytes = [], self.spare_bytes
+        negligible_bytes = max(self.free_bytes // 10, self.total_bytes // 1000)
+        # Reversing a descending sort puts the newer of two equally large logs first.
+        smallest_first = sorted(sizes, key=sizes.__getitem__, reverse=True)[::-1]
+        bytes_with_smaller = dict(
+            zip(smallest_first, accumulate(map(sizes.__getitem__, smallest_first)), strict=True)
+        )
+        to_erase, spare_bytes = [], self.spare_bytes
         for key in sizes:
-            if spare_bytes < 0 and sums[key] > useless_bytes:
-                chosen.append(key)
+            if spare_bytes < 0 and bytes_with_smaller[key] > negligible_bytes:
+                to_erase.append(key)
                 spare_bytes += sizes[key]
-        return chosen
+        return to_erase
 
 
 class Shortage(NamedTuple):
     """Why a log was given up: its disk had no room for its `size_bytes`, or for a small write.
 
-    The flags are from the last look.
+    Attributes:
+        may_write: At the last measurement, the disk had room for a small write.
+        may_copy: At the last measurement, the disk also had room for `size_bytes`.
     """
 
     log_dir: LogDir
@@ -58,7 +64,7 @@ class Shortage(NamedTuple):
     may_copy: bool = False
 
     def given(self, space: Space) -> Shortage:
-        """Returns it with the flags that this space allows."""
+        """Returns a copy whose `may_write` and `may_copy` reflect this measurement of the disk."""
         fits = self.size_bytes <= max(0, space.spare_bytes)
         return self._replace(may_write=not space.is_full, may_copy=fits and not space.is_full)
 

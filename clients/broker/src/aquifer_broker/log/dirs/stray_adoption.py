@@ -1,4 +1,8 @@
-"""Puts back the stray logs from which a recovery continues, before the broker opens its log dirs."""
+"""Puts back the stray logs from which a recovery continues, before the broker opens its log dirs.
+
+A *stray* is a log whose directory was set aside by renaming it to `*-stray`. A partition is
+*adopted* if the recovery continues it from such logs.
+"""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -17,14 +21,14 @@ logger = structlog.get_logger(__name__)
 
 
 def adopt_strays(inventory: Inventory, topic_ids: Mapping[tuple[str, int], str]) -> None:
-    """Renames this broker's strays of the adopted partitions into place, and updates
-    `inventory.logs`. Deletes nothing. Blocks.
+    """Renames the strays of the adopted partitions into place, and updates `inventory.logs`. Blocks.
 
-    Logs in their way are set aside, also on a broker without a stray: an empty log may have a
-    higher epoch and win the election. It can be repeated after a crash.
+    An adopted partition's existing log is set aside if it is empty or of another topic id. That
+    happens even on a broker without a stray, because an empty log may have a higher epoch and win
+    the election. Nothing is deleted, and the call can be repeated after a crash.
 
     Args:
-        topic_ids: The topic id of each adopted partition.
+        topic_ids: The topic id of each adopted partition, by topic name and partition number.
 
     Raises:
         OSError: The disk failed.
@@ -48,11 +52,13 @@ def _set_aside(path: Path) -> None:
 
 
 def _put_back(stray: Path, key: tuple[str, int]) -> Path:
+    """Renames a stray to its partition's directory name, and returns the new path."""
     log_dir = stray.parent
     path = log_dir / partition_directory(*key)
-    if exists(path):  # it has no segment, so the inventory lacks it
+    if exists(path):  # This directory has no segment, so the inventory does not list it.
         _set_aside(path)
-    # The checkpoints describe the log that had this name since, and the stray may date from a crash.
+    # The checkpoints describe the log that took this name after the stray, so they are dropped.
+    # The stray may date from a crash, so the log dir also loses its clean-shutdown marker.
     checkpoints = DirCheckpoints(log_dir)
     checkpoints.read()
     checkpoints.forget(key)

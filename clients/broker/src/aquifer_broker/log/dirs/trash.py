@@ -1,9 +1,9 @@
-"""Keeps the logs of deleted topics while those can be restored.
+"""Keeps the logs of deleted topics while those topics can be restored.
 
-Such a log is a `*-stray` directory with a note in it, which takes the place of the log dir's
-checkpoints. Kafka leaves strays alone, and a recovery can adopt them. The note is written before
-the directory leaves its place and removed after it has returned, so that a crash leaves no stray
-without one. All functions block.
+Such a log is a `*-stray` directory with a *note* in it: a JSON file with the offsets that the log
+dir's checkpoints hold for other logs. Kafka leaves strays alone, and a recovery can adopt them. The
+note is written before the directory is renamed, and removed after it has been renamed back, so that
+a crash leaves no trashed log without a note. All functions block.
 """
 
 import json
@@ -72,11 +72,15 @@ class TrashedLog:
 
     @property
     def may_make_room(self) -> bool:
-        """Whether its topic is known to be deleted, and its leader has had time to tell where it ends."""
+        """Whether the log may be erased to free disk space.
+
+        Its topic must be known to be deleted, and its leader must have had time to report where the
+        log ends.
+        """
         return self.is_proven and abs(time.time() - self.since_s) >= _REPORTING_S
 
     def with_offsets(self, log: CheckpointedLog, *, is_clean: bool) -> Self:
-        """Returns it with the offsets of the open log."""
+        """Returns a copy with the current offsets of the open `log`, and with `is_clean`."""
         return replace(
             self,
             log_start_offset=log.log_start_offset,
@@ -87,9 +91,9 @@ class TrashedLog:
 
 
 def write_note(log: TrashedLog) -> bool:
-    """Marks a log as one of a deleted topic, and returns whether that has worked.
+    """Writes the note file, which marks a log as trashed. Returns whether the write succeeded.
 
-    A failure does not take the dir offline, since deleting a topic is how a full disk is freed.
+    A failure does not take the log dir offline, since deleting a topic is how a full disk is freed.
     """
     partition = log.topic_id_partition
     note = {"topic": partition.topic, "partition": partition.partition}
@@ -109,7 +113,9 @@ def remove_note(log: TrashedLog) -> None:
 
 
 def put_in_place(log: TrashedLog) -> bool:
-    """Gives a log its partition's directory, unless it has vanished. Its note is removed when it is opened.
+    """Renames a trashed log back to its partition's directory. Returns False if it has vanished.
+
+    The note file stays until the log is opened.
 
     Raises:
         LogStorageError: The disk failed.
@@ -117,7 +123,8 @@ def put_in_place(log: TrashedLog) -> bool:
     log_dir, partition = log.log_dir, log.topic_id_partition
     with log_dir.guard:
         if is_there := exists(log.directory):
-            # First, so that records below the log start stay deleted after a crash.
+            # The checkpoints are saved before the rename, so that records below the log start stay
+            # deleted after a crash.
             log_dir.checkpoints.take([log])
             log_dir.checkpoints.save()
             name = partition_directory(partition.topic, partition.partition)
@@ -127,10 +134,14 @@ def put_in_place(log: TrashedLog) -> bool:
 
 
 def mark_for_deletion(log: TrashedLog) -> Path | None:
-    """Renames a proven log for deletion, and returns its new path."""
+    """Renames a log to `*-delete`, and returns its new path.
+
+    Returns None if the topic is not known to be deleted, the directory is gone or the disk fails.
+    """
     with suppress(LogStorageError), log.log_dir.guard:
         if log.is_proven and exists(log.directory):
             name = log.directory.name.removesuffix(STRAY_SUFFIX)
+            # With the suffix, the name must fit in 255 bytes.
             return log.directory.rename(log.directory.with_name(name[:248] + DELETE_SUFFIX))
     return None
 
@@ -151,6 +162,6 @@ def _read(log_dir: LogDir, path: Path) -> TrashedLog | None:
         note |= json.loads((path / NOTE_NAME).read_bytes())
         if topic_id := read_topic_id(path):
             partition = TopicIdPartition(topic_id, str(note["topic"]), int(note["partition"]))
-            noted = {name: kind(note[name]) for name, kind in _NOTED.items() if name in note}
-            return TrashedLog(partition, log_dir, path, **noted)
+            fields = {name: convert(note[name]) for name, convert in _NOTED.items() if name in note}
+            return TrashedLog(partition, log_dir, path, **fields)
     return None

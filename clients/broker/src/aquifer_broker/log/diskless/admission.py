@@ -16,14 +16,14 @@ class FencedWalFileError(PreconditionError):
 
 
 def find_commit(state: LogState, stored: Coordinates) -> AppendInfo | None:
-    """The result of an earlier commit of the same batch, or None if the log does not have it."""
+    """Returns the result of an earlier append of the batch at these WAL coordinates, or None."""
     for segment in reversed(state.segments.diskless.values()):
-        if (number := segment.find(stored)) is not None:
-            offsets = segment.offsets_of(number)
+        if (batch_number := segment.find(stored)) is not None:
+            offsets = segment.offsets_of(batch_number)
             return AppendInfo(
                 first_offset=offsets.start,
                 last_offset=offsets.stop - 1,
-                log_append_time_ms=segment.append_time_of(number),
+                log_append_time_ms=segment.append_time_of(batch_number),
                 log_start_offset=state.log_start_offset,
                 size_bytes=0,
                 duplicate=True,

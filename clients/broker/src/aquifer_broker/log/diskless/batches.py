@@ -34,7 +34,10 @@ ReadCached = Callable[[WalFileId, int, int], Buffer | None]
 class WalBatches:
     """An append-only index of one segment's batches in WAL files, at 49 bytes per batch.
 
-    It also holds the control batches. Batches are numbered from 0.
+    Batches are numbered from 0, and a parameter `batches` is a range of those numbers. To
+    *materialise* a batch is to read it from its WAL file and give it the header fields that its
+    commit assigned. *Logical* sizes and positions are those of the materialised batches. Control
+    batches are in no WAL file, so the index holds their bytes.
 
     Attributes:
         offsets: Base offset of each batch, then the end offset.
@@ -44,8 +47,8 @@ class WalBatches:
         oldest_epoch, newest_epoch: The range of the files' WAL epochs; the newest is -1 if there
             are none.
         started_ms: When the first batch was added, or a later time after a restart.
-        deferred_age_ms: The age by which it rolls if it must wait for its turn; None if it rolls
-            when it is due.
+        deferred_age_ms: The age by which the segment rolls if it must wait behind other segments;
+            None if it rolls when it is due.
     """
 
     def __init__(self, base_offset: int, started_ms: int) -> None:
@@ -56,6 +59,7 @@ class WalBatches:
         self.max_timestamps = array("q")
         self.files: list[WalFileId | None] = []
         self.oldest_epoch, self.newest_epoch = LONG_MAX, -1
+        # One `PLACE` for each batch. A control batch's position refers to `_control`.
         self._places = bytearray()
         self._control = bytearray()
 
@@ -80,7 +84,7 @@ class WalBatches:
     def add_stored(
         self, end_offset: int, max_timestamp_ms: int, size_bytes: int, file: WalFileId, place: bytes
     ) -> None:
-        """Records a batch of a WAL file. `place` is packed with `PLACE`."""
+        """Adds a batch that is in a WAL file. `place` holds its other fields, packed with `PLACE`."""
         self.files.append(file)
         self._places += place
         self.offsets.append(end_offset)
@@ -93,28 +97,31 @@ class WalBatches:
     def add_control(self, batch: RecordBatch) -> None:
         """Records a control batch, which no WAL file holds. The batch must already have its offsets."""
         self.files.append(None)
-        self._places += self._keep(batch)
+        self._places += self._store_control(batch)
         self.offsets.append(batch.next_offset)
         self.max_timestamps.append(batch.max_timestamp_ms)
         self.logical_positions.append(self.logical_positions[-1] + batch.size_bytes)
 
     def without(self, numbers: Iterable[int]) -> Self:
-        """Returns a copy in which fillers (control batches that span the same offsets) replace the
-        batches with these numbers.
+        """Returns a copy of the index in which fillers replace the batches with these numbers.
+
+        A *filler* is a control batch that spans the same offsets as the batch that it replaces.
         """
-        other = copy.copy(self)
-        other.files, other.max_timestamps = self.files[:], self.max_timestamps[:]
-        other._places = self._places[:]
+        result = copy.copy(self)
+        result.files, result.max_timestamps = self.files[:], self.max_timestamps[:]
+        result._places = self._places[:]
         sizes = [end - start for start, end in pairwise(self.logical_positions)]
         for number in numbers:
-            at = number * PLACE.size
-            _, _, _, leader_epoch, _ = PLACE.unpack_from(self._places, at)
-            batch = filler(self.offsets_of(number), leader_epoch)
-            other._places[at : at + PLACE.size] = other._keep(batch)
-            other.files[number], sizes[number] = None, batch.size_bytes
-            other.max_timestamps[number] = batch.max_timestamp_ms
-        other.logical_positions = array("q", accumulate(sizes, initial=0))
-        return other
+            place_start = number * PLACE.size
+            _, _, _, leader_epoch, _ = PLACE.unpack_from(self._places, place_start)
+            filler_batch = filler(self.offsets_of(number), leader_epoch)
+            result._places[place_start : place_start + PLACE.size] = result._store_control(
+                filler_batch
+            )
+            result.files[number], sizes[number] = None, filler_batch.size_bytes
+            result.max_timestamps[number] = filler_batch.max_timestamp_ms
+        result.logical_positions = array("q", accumulate(sizes, initial=0))
+        return result
 
     def predates(self, wal_epoch: int, time_ms: int) -> bool:
         """Whether the first batch is from `wal_epoch` or earlier.
@@ -160,39 +167,44 @@ class WalBatches:
                 yield number, Coordinates(file, position, size_bytes, crc)
 
     def search(self, wanted: Coordinates) -> int | None:
-        """The number of the batch with these coordinates. The latest ones are found first."""
+        """Returns the number of the batch with these coordinates, or None. Searches newest first."""
         place, end = _POSITION_AND_CRC.pack(wanted.position, wanted.crc), len(self._places)
         while (start := self._places.rfind(place, 0, end)) >= 0:
-            number, rest = divmod(start, PLACE.size)
-            if not rest and self.files[number] == wanted.file:
+            number, misalignment = divmod(start, PLACE.size)
+            # The bytes may also match by chance in the middle of an entry.
+            if not misalignment and self.files[number] == wanted.file:
                 return number
             end = start + len(place) - 1
         return None
 
     def materialise(self, batches: range, find: ReadCached) -> bytes:
-        """Builds the batches as a classic log would hold them.
+        """Returns the bytes of `batches` as a classic log would hold them.
 
-        It stops at the first whose bytes `find` lacks, or whose length or CRC differs.
+        `find` returns cached bytes of a WAL file. The result ends before the first batch that
+        `find` lacks, or whose length or CRC differs from the index.
         """
         files, places, positions = self.files, self._places, self.logical_positions
         pieces: list[Buffer] = []
         for number in batches:
-            position, crc, delta, epoch, is_stamped = PLACE.unpack_from(places, number * PLACE.size)
+            position, crc, last_offset_delta, epoch, has_append_time = PLACE.unpack_from(
+                places, number * PLACE.size
+            )
             size_bytes = positions[number + 1] - positions[number]
             if (file := files[number]) is None:
                 pieces.append(self._control[position : position + size_bytes])
                 continue
-            stored, length = find(file, position, size_bytes), size_bytes - LOG_OVERHEAD_BYTES
-            if stored is None or LENGTH_AND_CRC.unpack_from(stored) != (length, crc):
+            wal_bytes, length = find(file, position, size_bytes), size_bytes - LOG_OVERHEAD_BYTES
+            if wal_bytes is None or LENGTH_AND_CRC.unpack_from(wal_bytes) != (length, crc):
                 break
-            if is_stamped:
-                stored = bytearray(stored)
-                patch_max_timestamp_and_type(stored, 0, self.max_timestamps[number])
-            base_offset = self.offsets[number + 1] - 1 - delta
-            pieces += _HEAD.pack(base_offset, length, epoch), stored[_HEAD.size :]
+            if has_append_time:
+                wal_bytes = bytearray(wal_bytes)
+                patch_max_timestamp_and_type(wal_bytes, 0, self.max_timestamps[number])
+            base_offset = self.offsets[number + 1] - 1 - last_offset_delta
+            pieces += _HEAD.pack(base_offset, length, epoch), wal_bytes[_HEAD.size :]
         return b"".join(pieces)
 
-    def _keep(self, batch: RecordBatch) -> bytes:
+    def _store_control(self, batch: RecordBatch) -> bytes:
+        """Stores the bytes of a control batch, and returns its packed `PLACE`."""
         position = len(self._control)
         self._control += batch.data
         return PLACE.pack(position, 0, batch.last_offset_delta, batch.partition_leader_epoch, False)

@@ -25,6 +25,11 @@ _PIECE_BYTES: Final = 1 << 20
 
 
 class _MaterialisedSource:
+    """The `.log` bytes of an upload, which are read from WAL files as they are needed.
+
+    `batches` is the range of batch numbers in `segment` to upload.
+    """
+
     def __init__(self, log: WalRecords, segment: WalBatches, batches: range) -> None:
         self.size_bytes = segment.size_of(batches)
         self._log = log
@@ -32,11 +37,12 @@ class _MaterialisedSource:
         self._batches = batches
 
     async def chunks(self) -> AsyncIterator[bytes | memoryview]:
-        segment, rest = self._segment, self._batches
-        while rest:
-            step = segment.limited(rest[:_READ_BATCHES], _READ_BYTES)
-            data = await self._log.records(segment, step)
-            rest = rest[len(segment.limited(rest, len(data))) :]
+        segment, remaining = self._segment, self._batches
+        while remaining:
+            requested = segment.limited(remaining[:_READ_BATCHES], _READ_BYTES)
+            data = await self._log.records(segment, requested)
+            # The read may return fewer batches than requested, so its size says how many are done.
+            remaining = remaining[len(segment.limited(remaining, len(data))) :]
             for start in range(0, len(data), _PIECE_BYTES):
                 yield memoryview(data)[start : start + _PIECE_BYTES]
             await asyncio.sleep(0)
@@ -70,7 +76,10 @@ async def materialised_data(
     leader_epochs: bytes,
     producer_snapshot: bytes | None,
 ) -> LogSegmentData:
-    """The log and indexes of the segment that `describe_from` describes. The records are read as they are uploaded."""
+    """Returns the log and indexes to upload for a segment, from the batch that holds `offset` on.
+
+    The indexes are built at once. The records are read from WAL files as they are uploaded.
+    """
     segment.check()
     batches = range(segment.number_of(offset), len(segment.files))
     transactions = b"".join(
@@ -90,7 +99,7 @@ async def materialised_data(
 
 
 async def _indexes(segment: WalBatches, batches: range, interval_bytes: int) -> tuple[bytes, bytes]:
-    """The offset and time index."""
+    """Builds the offset index and the time index for a range of a segment's batch numbers."""
     indexes = IndexBuilder(segment.offsets[batches.start], interval_bytes)
     start = segment.logical_positions[batches.start]
     for number in batches:

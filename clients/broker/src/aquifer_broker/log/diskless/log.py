@@ -18,7 +18,11 @@ from aquifer_broker.log.values import AppendInfo, FetchIsolation
 
 
 class DisklessLog(WalRecords):
-    """The diskless part of a `PartitionLog`."""
+    """The diskless part of a `PartitionLog`: its segments of placeholders.
+
+    `state.segments.diskless` maps each such segment to its *summary*, an in-memory index of its
+    batches in WAL files. The log's other segments hold their records inline.
+    """
 
     _state: LogState
 
@@ -51,6 +55,11 @@ class DisklessLog(WalRecords):
         return has_sequence_gap(producers.peek(batch.producer_id), batch)
 
     def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
+        """Returns the summary and the batch numbers that a consumer may read from `offset` on.
+
+        Returns None if the next records are inline or not readable, and for a follower (LOG_END),
+        which reads the placeholders themselves.
+        """
         state = self._state
         if not state.segments.diskless or isolation is FetchIsolation.LOG_END:
             return None
@@ -58,21 +67,27 @@ class DisklessLog(WalRecords):
         bound = state.upper_bound(isolation)
         if not state.local_log_start_offset <= offset < bound:
             return None
-        active = state.segments.diskless.get(state.segments.active)
-        if active is not None and active.offsets[0] <= offset < active.offsets[-1]:
-            return active, range(active.number_of(offset), active.number_of(bound))
+        active_summary = state.segments.diskless.get(state.segments.active)
+        if (
+            active_summary is not None
+            and active_summary.offsets[0] <= offset < active_summary.offsets[-1]
+        ):
+            return active_summary, range(
+                active_summary.number_of(offset), active_summary.number_of(bound)
+            )
         for candidate in state.segments_in_step(offset):
             if candidate.base_offset >= bound:
                 break
-            if (segment := state.segments.diskless.get(candidate)) is None:
+            if (summary := state.segments.diskless.get(candidate)) is None:
                 with self._guard:
                     location = candidate.find_records(offset, bound)
                 if location is not None and not location.is_empty:
                     return None
-            elif offset < segment.end_offset:
-                return segment, range(segment.number_of(offset), segment.number_of(bound))
+            elif offset < summary.end_offset:
+                return summary, range(summary.number_of(offset), summary.number_of(bound))
             else:
-                segment.check()
+                # A corrupt segment's summary ends early, and the read must not skip the rest.
+                summary.check()
         return None
 
     def aborted_between(self, start_offset: int, end_offset: int) -> Sequence[AbortedTransaction]:
