@@ -36,8 +36,8 @@ class ReplicaManager:
 
     `peer` returns a named connection to a broker; `bootstrap` is None without tiering. `_unsettled`
     has the partitions led here that have changed, or whose records are not all replicated; the
-    others need no check. A broker *withdraws* by announcing through its lease that others should
-    lead its partitions.
+    others need no check. A broker *withdraws* by asking, through its lease, that other brokers
+    serve its clients.
 
     Attributes:
         sessions: Serves the followers of the partitions led here.

@@ -1,4 +1,10 @@
-"""Establishes the principal of each connection, and serves SaslHandshake and SaslAuthenticate."""
+"""Establishes the principal of each connection, and serves SaslHandshake and SaslAuthenticate.
+
+`client.principal` is None until the client has authenticated, and `client.sasl` is its SASL
+*exchange* in progress. After SaslHandshake v0 an exchange is *raw*: its tokens travel as bare
+frames instead of in SaslAuthenticate requests. *Rejecting* a client audits the failure, and closes
+its connection after the current response.
+"""
 
 import asyncio
 import math
@@ -48,7 +54,12 @@ class Authenticator:
         self._oauth = oauth
 
     def identify(self, client: Client, certificate: bytes | None) -> None:
-        """Sets the principal of a new connection; `certificate` was verified by TLS."""
+        """Sets the principal of a new connection from its `certificate`, which TLS has verified.
+
+        On a SASL listener (one with JAAS settings), the principal is None until the login. A
+        connection with neither SASL nor a certificate keeps its default principal. The client is
+        rejected if its certificate maps to no principal.
+        """
         listener = self._config.listeners.get(client.listener, self._config.inter_broker)
         if listener.jaas:
             client.principal = None
@@ -64,7 +75,10 @@ class Authenticator:
                 _reject(client, subject, "no rule in ssl.principal.mapping.rules matches")
 
     async def admit(self, frame: memoryview, client: Client) -> Reply | None:
-        """Checks a frame of an unauthenticated connection. Returns None if it is to be dispatched.
+        """Checks a frame of an unauthenticated connection.
+
+        Returns None if the frame is a request that is allowed at this stage, and is to be
+        dispatched. In a raw exchange the frame is a SASL token, and the reply to it is returned.
 
         Raises:
             InvalidRequestError: The connection must be closed.
@@ -74,7 +88,8 @@ class Authenticator:
                 return Reply([len(token).to_bytes(4, "big") + token])
             raise InvalidRequestError("authentication failed")
         expected = _BEFORE_AUTHENTICATION if client.sasl is None else (ApiKey.SASL_AUTHENTICATE,)
-        if int.from_bytes(frame[:2], "big") in expected:
+        api_key = int.from_bytes(frame[:2], "big")
+        if api_key in expected:
             return None
         reason = "the SASL session expired" if client.principal else "the listener requires SASL"
         _reject(client, client.principal or ANONYMOUS, reason)
@@ -117,16 +132,22 @@ class Authenticator:
         token = await self._step(client, call.body.auth_bytes)
         if token is None:
             is_oauth = exchange.mechanism == OAUTHBEARER
-            usual = "invalid token" if is_oauth else "invalid user name or password"
+            default_reason = "invalid token" if is_oauth else "invalid user name or password"
             return {
                 "error_code": ErrorCode.sasl_authentication_failed,
-                "error_message": f"Authentication failed: {exchange.refusal or usual}",
+                "error_message": f"Authentication failed: {exchange.refusal or default_reason}",
                 "auth_bytes": b"",
             }
         lifetime_ms = self._lifetime_ms(client, exchange) if exchange.is_complete else None
         return {**no_error(), "auth_bytes": token, "session_lifetime": lifetime_ms or 0}
 
     async def _step(self, client: Client, token: bytes) -> bytes | None:
+        """Passes a client's token to its exchange. Returns the token to send back, or None on failure.
+
+        A failure rejects the client, and is delayed by `failed_login_delay_ms`. A re-authentication
+        also fails if it names another user. On completion, the client gets its principal and its
+        expiry time.
+        """
         exchange, listener = client.sasl, self._config.listeners[client.listener]
         assert exchange is not None
         reason = f"invalid {exchange.mechanism} credentials"
@@ -138,7 +159,8 @@ class Authenticator:
             response, reason = None, error.message
         principal = f"User:{exchange.user}"
         if exchange.refusal:
-            # Recorded with the challenge, because many clients leave without replying to it.
+            # OAUTHBEARER answers a refused token with a challenge, and fails at the next step. The
+            # failure is recorded with the challenge, because many clients leave without replying.
             if response is None:
                 client.is_rejected = True
             else:
@@ -158,9 +180,10 @@ class Authenticator:
         return response
 
     def _lifetime_ms(self, client: Client, exchange: Authentication) -> int | None:
-        """The session's lifetime, or None if it is unlimited.
+        """Returns the session's lifetime, or None if it is unlimited.
 
-        As in Kafka, it is 0 if the token is valid only because of the allowed clock skew.
+        The session ends at the listener's re-authentication limit or when its token expires. As in
+        Kafka, the lifetime is 0 if the token is valid only because of the allowed clock skew.
         """
         listener = self._config.listeners[client.listener]
         max_ms = listener.reauth_ms_by_mechanism.get(exchange.mechanism, listener.max_reauth_ms)
@@ -174,6 +197,7 @@ def _reject(client: Client, claimed: str, reason: str) -> None:
 
 
 def _record_failure(client: Client, claimed: str, reason: str) -> None:
+    """Writes a failed login to the audit log. `claimed` is who the client claimed to be."""
     audit(
         principal=client.principal or ANONYMOUS,
         claimed=claimed[:256],

@@ -66,7 +66,10 @@ class AccessCache:
         await view.wait_until(lambda: view.version != version, _POLL_S)
 
     async def latest(self) -> access.AccessState:
-        """The stored state, or the cached one if the metadata service does not respond promptly."""
+        """Refreshes and returns the state, or returns the cached state if metadata is slow or fails.
+
+        Until the first load there is no cached state, so failures are raised.
+        """
         if not self._is_loaded:
             return await self.refresh()
         with suppress(AquiferError, TimeoutError):
@@ -93,6 +96,7 @@ class AccessCache:
         return callers
 
     async def _adopt(self, state: access.AccessState) -> None:
+        """Puts a state's ACLs and credentials in force. A suspended state grants nothing."""
         if state.suspended:
             self.index, self._verifiers = AclIndex((), default=False), {}
             logger.error(
@@ -111,6 +115,7 @@ class AccessCache:
         self.state, self._is_loaded = state, True
 
     def _read_version(self) -> int:
+        """Returns the highest version in the log directories' checkpoints, or 0 if none is usable."""
         versions = [0]
         for path in self._checkpoints:
             with suppress(OSError, ValueError):

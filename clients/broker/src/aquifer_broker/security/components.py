@@ -83,8 +83,8 @@ class Security:
             )
         if self.oauth:
             await self.oauth.start(starting)
-        self._warn()
-        self._warn_of_oauth()
+        self._warn_of_misconfiguration()
+        self._warn_of_unused_oauth_settings()
 
     async def findings(self, broker: str) -> list[Finding]:
         """The problems that keep clients from signing in. `broker` is the name under which they are reported."""
@@ -105,7 +105,10 @@ class Security:
         )
 
     async def log_in(self, request: SendRequest) -> int:
-        """Authenticates a connection to another broker; see `mechanisms.log_in`."""
+        """Authenticates a connection to another broker, if the inter-broker listener uses SASL.
+
+        Returns the session's lifetime in ms, or 0 if it is unlimited.
+        """
         if self.config.mechanism is None:
             return 0
         from aquifer_broker.security.mechanisms import log_in  # noqa: PLC0415
@@ -121,6 +124,7 @@ class Security:
             await users.reload()
 
     def _own_principal(self) -> str | None:
+        """Returns the principal that other brokers see for this broker; None if no rule maps it."""
         listener = self.config.inter_broker
         if listener.jaas:
             return f"User:{self.users[listener.name].login[0]}"
@@ -128,8 +132,14 @@ class Security:
             return listener.mapper.principal(subject_of(self.tls[listener.name].certificate))
         return ANONYMOUS
 
-    def _warn_of_oauth(self) -> None:
-        # Without a SASL listener, `_warn` names the keys that have no prefix.
+    def _warn_of_unused_oauth_settings(self) -> None:
+        """Logs the OAuth settings that have no effect.
+
+        These are the settings for obtaining a token, which a broker never does, and all OAUTHBEARER
+        settings if no listener has that mechanism.
+        """
+        # Without a SASL listener, `_warn_of_misconfiguration` already names the keys that have no
+        # "listener." prefix.
         given = [
             key for key in self._broker.properties if self.users or key.startswith("listener.")
         ]
@@ -148,7 +158,8 @@ class Security:
         if unused:
             logger.warning("key_without_effect", key=", ".join(unused), needs=needs)
 
-    def _warn(self) -> None:
+    def _warn_of_misconfiguration(self) -> None:
+        """Logs security settings that have no effect, and warns if this broker is not a super user."""
         config = self.config
         for address in self._broker.listeners:
             listener = config.listeners[address.name]
@@ -160,14 +171,15 @@ class Security:
                     listener=address.name,
                     set_instead=key,
                 )
-        unused = {
+        # For each group of key prefixes, this has what those keys need, or None if it is present.
+        missing_prerequisites = {
             ("super.users", "allow.everyone."): None
             if config.authorizes
             else "authorizer.class.name",
             ("sasl.", "aquifer.sasl."): None if self.users else "a SASL listener",
             ("ssl.", "aquifer.ssl."): None if self.tls else "a TLS listener",
         }
-        for prefixes, needs in unused.items():
+        for prefixes, needs in missing_prerequisites.items():
             if needs and (
                 keys := [key for key in self._broker.properties if key.startswith(prefixes)]
             ):

@@ -16,7 +16,11 @@ from aquifer_broker.security.users import StaticUsers
 
 
 class SaslExchange:
-    """An `Authentication` by PLAIN or SCRAM."""
+    """The server's side of one login by PLAIN or SCRAM. Implements `Authentication`.
+
+    `users` are those of the broker's files, and `stored` looks up a SCRAM credential from the
+    database by user name and mechanism.
+    """
 
     def __init__(
         self,
@@ -37,6 +41,7 @@ class SaslExchange:
         self._scram: Any = None
 
     async def step(self, token: bytes) -> bytes | None:
+        """Returns the response to a client's token, or None if the login has failed."""
         try:
             text = token.decode()
             return (
@@ -52,7 +57,9 @@ class SaslExchange:
         return b"" if self.is_complete else None
 
     def _scram_step(self, text: str) -> str:
-        # The library checks names one character at a time: 16 KiB would take half a second.
+        """Answers the client's first or final SCRAM message, and notes whether the login succeeded."""
+        # Sizes are limited first, because the library checks names one character at a time, and
+        # 16 KiB would take half a second.
         SCRAM_MESSAGE.check(len(text.encode()))
         names = (part[2:] for part in text.split(",") if part.startswith("n="))
         unescaped = "".join(names).replace("=2C", ",").replace("=3D", "=")
@@ -63,7 +70,7 @@ class SaslExchange:
             return str(self._scram.get_server_first())
         self._scram.set_client_final(text)
         final = str(self._scram.get_server_final())
-        self.is_complete = final.startswith("v=")
+        self.is_complete = final.startswith("v=")  # The server's signature, rather than an error.
         return final
 
     def _verifier(self, name: str) -> tuple[bytes, bytes, bytes, int]:

@@ -31,7 +31,9 @@ class UserComparison:
         self._users = users
 
     async def lacking(self, peer: Peer) -> set[tuple[str, str]]:
-        """Returns the listeners and names of the other broker's users who cannot sign in here with the same password.
+        """Returns the other broker's users who cannot sign in here with the same password.
+
+        Each is a pair of listener and user name.
 
         Raises:
             UnavailableError: The other broker has not answered.
@@ -59,6 +61,11 @@ def _request(passwords: _Passwords, multiply: Callable[[str], str]) -> bytes:
 
 
 def _response(request: bytes, passwords: _Passwords) -> bytes:
+    """Answers a comparison with an entry for each of this broker's users.
+
+    The entry is this broker's point and the requester's, both multiplied by a new secret, or None
+    if the requester lacks the user.
+    """
     asked, multiply = json.loads(request), _new_multiplier()
     pairs = {
         user: [multiply(_point(user, password)), multiply(asked[user])] if user in asked else None
@@ -68,6 +75,7 @@ def _response(request: bytes, passwords: _Passwords) -> bytes:
 
 
 def _unequal(response: bytes, multiply: Callable[[str], str]) -> set[tuple[str, str]]:
+    """Returns the listener and name of each user in a response whose password is missing or differs."""
     return {
         user.partition(" ")[::2]
         for user, pair in json.loads(response).items()
@@ -85,13 +93,19 @@ def _new_multiplier() -> Callable[[str], str]:
 
 
 def _point(user: str, password: str) -> str:
-    """Maps a login to the curve by Elligator 2.
+    """Maps a user and password to a point of Curve25519 by Elligator 2, and returns it in hex.
 
-    A plain hash would land on the curve's twist half of the time, which shows.
+    A plain hash would land on the curve's twist half of the time, and an observer could tell when
+    it does.
     """
     digest = hashlib.sha512(json.dumps(["aquifer users", user, password]).encode()).digest()
-    field = int.from_bytes(digest) % _PRIME
-    first = -_CURVE_A * pow(1 + 2 * field * field, -1, _PRIME) % _PRIME
-    square = first * (first * (first + _CURVE_A) + 1) % _PRIME
-    is_on_curve = pow(square, (_PRIME - 1) // 2, _PRIME) <= 1
-    return (first if is_on_curve else (-first - _CURVE_A) % _PRIME).to_bytes(32, "little").hex()
+    element = int.from_bytes(digest) % _PRIME
+    candidate_x = -_CURVE_A * pow(1 + 2 * element * element, -1, _PRIME) % _PRIME
+    y_squared = candidate_x * (candidate_x * (candidate_x + _CURVE_A) + 1) % _PRIME
+    # Euler's criterion tells whether `y_squared` has a root. If not, the other candidate fits.
+    is_on_curve = pow(y_squared, (_PRIME - 1) // 2, _PRIME) <= 1
+    return (
+        (candidate_x if is_on_curve else (-candidate_x - _CURVE_A) % _PRIME)
+        .to_bytes(32, "little")
+        .hex()
+    )

@@ -24,10 +24,11 @@ _LOGIN_KEY: Final = "aquifer.sasl.inter.broker.user"
 
 
 def read_users(path: Path) -> dict[str, str]:
-    """Reads passwords by user name.
+    """Returns the passwords in a properties file of `name=password` lines, by user name.
 
     Raises:
-        InvalidConfigurationError: Names the line, and quotes nothing from the file.
+        InvalidConfigurationError: The file is unreadable or has a mistake. The message names the
+            line, and quotes nothing from the file.
     """
     users: dict[str, str] = {}
     try:
@@ -46,8 +47,10 @@ def read_users(path: Path) -> dict[str, str]:
 
 
 def _find_mistake(source: str) -> str | None:
+    """Returns what is wrong with the raw text of one `name=password` entry, or None if it is fine."""
     if not re.match(r"[ \t]*\w[\w.@+/-]*[ \t]*=\s*[^\s]", source):
         return "expected name=password"
+    # Allowed escapes are blanked out, so that only stray backslashes, quotes and comments remain.
     unescaped = re.sub(r"\\(u[0-9a-fA-F]{4}|[^\w\s])", "_", source)
     if "\\" in unescaped:
         return r"write a backslash in a password as \\"
@@ -59,7 +62,7 @@ def _find_mistake(source: str) -> str | None:
 def scram_credential(
     name: str, mechanism: str, salt: bytes, iterations: int, salted_password: bytes
 ) -> ScramCredential:
-    """The verifier for a salted password, which is what Kafka's admin clients send."""
+    """Derives the SCRAM verifier from a salted password, which is what Kafka's admin clients send."""
     digest = SCRAM_HASHES[mechanism]
     return ScramCredential(
         name=name,
@@ -119,6 +122,15 @@ class StaticUsers:
             self._last_error = str(error)
 
     def _load(self) -> bool:
+        """Reads the users from the users file and from JAAS, and returns whether any password changed.
+
+        A user in the file can sign in by every mechanism of the listener. On the inter-broker
+        listener, this broker's own login is determined too, and added as a user.
+
+        Raises:
+            InvalidConfigurationError: The file or the inter-broker login is invalid. Nothing
+                changes.
+        """
         jaas, path = self._listener.jaas, self._listener.users_file
         users = read_users(Path(path)) if path else {}
         passwords = {
@@ -127,7 +139,7 @@ class StaticUsers:
         for option, password in jaas.get("PLAIN", {}).items():
             if option.startswith("user_"):
                 passwords.setdefault((option.removeprefix("user_"), "PLAIN"), password)
-        of_clients = {name: password for (name, _), password in passwords.items()}
+        client_passwords = {name: password for (name, _), password in passwords.items()}
         login = self.login
         if mechanism := self._login_mechanism:
             name = jaas[mechanism].get("username") or self._listener.inter_broker_user or ""
@@ -144,7 +156,7 @@ class StaticUsers:
                     f"inter-broker user {name!r} has two passwords; make them equal"
                 )
             login = (name, password)
-        self.client_passwords = of_clients
+        self.client_passwords = client_passwords
         if passwords == self._passwords:
             return False
         self._verifiers = {

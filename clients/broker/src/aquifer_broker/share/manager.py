@@ -1,4 +1,9 @@
-"""The share sessions and share partitions of a broker."""
+"""The share sessions and share partitions of a broker (share groups, KIP-932).
+
+A *share partition* (`share` in the code) is one group's delivery state in one partition. A session
+*attaches* to it in order to fetch from it, which first *loads* the state from the store. A share
+partition is *stale*, and must be replaced, once its leader epoch has ended or the store has failed.
+"""
 
 import asyncio
 from collections.abc import Collection, Iterable, Sequence
@@ -105,7 +110,14 @@ class ShareManager:
         client: Client,
         fetched: Collection[PartitionKey] = (),
     ) -> ShareSession:
-        """Opens or continues a session that has room for `fetched`. Reopening keeps the member's locks."""
+        """Opens a member's share session if `epoch` is 0, or continues it and advances its epoch.
+
+        `fetched` are the partitions that the request adds. Reopening a session keeps the member's
+        locks.
+
+        Raises:
+            GroupError: A limit is reached, the session does not exist, or the epoch is wrong.
+        """
         session = self._sessions.get((group_id, member_id))
         self._check_room(session, fetched, is_opening=epoch == OPEN_EPOCH)
         if epoch == OPEN_EPOCH:
@@ -129,18 +141,23 @@ class ShareManager:
     def _check_room(
         self, session: ShareSession | None, fetched: Collection[PartitionKey], *, is_opening: bool
     ) -> None:
-        before, size = 0, len(fetched)
+        """Raises if adding `fetched` would exceed the partition limit of a session, or of all sessions.
+
+        A session's size is the larger of its numbers of fetched and attached partitions. Reopening
+        it clears only the fetched ones. A session that does not grow is never refused.
+        """
+        old_size, new_size = 0, len(fetched)
         if session is not None:
-            before, kept = session.size, {} if is_opening else session.fetching
-            size = max(
+            old_size, still_fetching = session.size, {} if is_opening else session.fetching
+            new_size = max(
                 len(known) + sum(key not in known for key in fetched)
-                for known in (kept, session.attached)
+                for known in (still_fetching, session.attached)
             )
-        if size > before:
+        if new_size > old_size:
             code = ErrorCode.share_session_limit_reached
-            check(SHARE_SESSION_PARTITIONS, size, code)
+            check(SHARE_SESSION_PARTITIONS, new_size, code)
             total = sum(session.size for session in self._sessions.values())
-            check(SHARE_PARTITIONS, total + size - before, code)
+            check(SHARE_PARTITIONS, total + new_size - old_size, code)
 
     def not_led(self, keys: Iterable[PartitionKey]) -> dict[PartitionKey, GroupError]:
         """The errors of the partitions that this broker does not lead, found without starting a load."""
@@ -156,9 +173,10 @@ class ShareManager:
         initial_offset: InitialOffset,
         timeout_s: float,
     ) -> dict[PartitionKey, asyncio.Task[None]]:
-        """Makes a session's partitions ready for fetches.
+        """Starts to load those of the partitions that are not ready for fetches, and waits for them.
 
-        Returns the loads that have finished; slower ones continue.
+        Returns the loads that have finished within `timeout_s`, including failed ones. Slower loads
+        continue, and a later call returns them.
         """
         loading = session.loading
         for key in keys:
@@ -172,6 +190,10 @@ class ShareManager:
     async def _load(
         self, session: ShareSession, key: PartitionKey, initial_offset: InitialOffset
     ) -> None:
+        """Attaches a session to a share partition, and loads its state.
+
+        If a cached instance turns out to be stale, this tries once more with a new one.
+        """
         async with self._loads:
             was_cached = (session.group_id, key) in self._partitions
             try:
@@ -198,7 +220,11 @@ class ShareManager:
         await _save(session.attached.values())
 
     async def sweep(self) -> None:
-        """Expires locks and sessions, and evicts unused partitions; run by a supervised loop."""
+        """Ends disconnected sessions, expires record locks, and evicts stale or unused partitions.
+
+        It also applies changed group settings. An unused partition stays while it has unsaved
+        changes. A supervised loop runs this.
+        """
         for session in [session for session in self._sessions.values() if session.client.gone]:
             self._end(session)
         settings = {
@@ -216,6 +242,7 @@ class ShareManager:
         }
 
     def _attach(self, session: ShareSession, key: PartitionKey) -> SharePartition:
+        """Attaches a session to the group's share partition, which is created if missing or stale."""
         group_id = session.group_id
         share = self._partitions.get((group_id, key))
         if share is None or share.is_stale:
@@ -240,7 +267,10 @@ class ShareManager:
 
 
 async def _save(shares: Iterable[SharePartition]) -> None:
-    """Stores releases. One that fails is repeated by the reload, which frees all records."""
+    """Stores the changes of share partitions, such as released records, and only logs failures.
+
+    After a failed write the partition is reloaded, which releases all its records anyway.
+    """
     writes = [share.save() for share in shares if share.is_ready and share.is_dirty]
     for failure in await asyncio.gather(*writes, return_exceptions=True):
         if failure is not None:

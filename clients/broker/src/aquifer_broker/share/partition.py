@@ -28,10 +28,12 @@ InitialOffset = Callable[[str, Partition], Awaitable[int]]
 class SharePartition:
     """One share group's delivery state in one partition.
 
-    A failure of the store makes it stale, and a new instance continues from the stored state.
+    `window` tracks which records are available, locked or finished. An instance *claims* the stored
+    state with a random token, which its writes must then carry.
 
-    An outage during the first write is the exception. That write waits for the cluster manifest, so
-    its repeats must keep their place.
+    A failure of the store makes the instance stale, and a new instance continues from the stored
+    state. An outage during the first write is the exception: that write waits for the cluster
+    manifest, and its retries must keep their place in that wait (`_first_write`).
 
     Attributes:
         waiters: Events of long polls, set when records may have become available.
@@ -71,7 +73,11 @@ class SharePartition:
         return self.window.revision > self._saved_revision
 
     async def load(self, initial_offset: InitialOffset) -> None:
-        """Claims the stored state, or verifies that the claim has not ended through a reset."""
+        """Claims the stored state, builds the window from it, and writes the window back.
+
+        A later call only repeats the write, which verifies that the claim has not ended through a
+        reset. `initial_offset` gives the start for a group that has no state in this partition.
+        """
         async with self._exclusive():
             if self._first_write is None:
                 identity, log = self.hosted.topic_id_partition, self.hosted.log
@@ -83,7 +89,7 @@ class SharePartition:
                     self._token,
                 )
                 # In a coordinated partition, the previous leader may have delivered records that
-                # this tail has yet to get.
+                # this broker's log has yet to get.
                 await log.catch_up()
                 start = state.start_offset
                 if start < 0:
@@ -106,6 +112,7 @@ class SharePartition:
                 await self._write()
 
     async def _write(self) -> None:
+        """Stores a snapshot of the window, and logs records that have reached the delivery limit."""
         identity, window = self.hosted.topic_id_partition, self.window
         revision, exhausted = window.revision, window.exhausted
         state = ShareState(
@@ -133,6 +140,14 @@ class SharePartition:
 
     @asynccontextmanager
     async def _exclusive(self) -> AsyncIterator[None]:
+        """Holds the lock for an access to the store, and makes this instance stale if the access fails.
+
+        An outage during the first write leaves it usable.
+
+        Raises:
+            NotLeaderError: This instance is stale already, or its claim on the stored state has
+                ended.
+        """
         async with self._lock:
             if self.is_stale:
                 raise NotLeaderError("the share partition has moved or was reloaded; fetch again")

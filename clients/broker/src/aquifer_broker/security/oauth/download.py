@@ -1,4 +1,4 @@
-"""Gets the bytes of a key set from a URL or a file."""
+"""Gets the bytes of an identity provider's JSON Web Key Set from a URL or a file."""
 
 import asyncio
 import ssl
@@ -38,7 +38,7 @@ class Download:
         """Returns the key set's JSON document.
 
         Raises:
-            OSError: Its text is the cause.
+            OSError: The document cannot be read; the message says why.
             InvalidRequestError: The document is too large.
         """
         try:
@@ -55,7 +55,7 @@ class Download:
                 " ssl.truststore.location of the listener's oauthbearer.sasl.jaas.config"
             ) from None
         except aiohttp.ClientResponseError:
-            # Its text would quote the response, and a proxy's URL with the password.
+            # The error's text would quote the response, and a proxy's URL with the password.
             raise OSError("the server or a proxy gave no valid HTTP response") from None
         except aiohttp.ClientError as error:
             raise OSError(str(error) or type(error).__name__) from None
@@ -78,7 +78,7 @@ class Download:
 
 
 def read_file(path: Path) -> bytes:
-    """Like `Download.read`, but blocks."""
+    """Returns the key set document in a file, as UTF-8. It blocks, and refuses too large a file."""
     with path.open("rb") as file:
         document = file.read(KEY_SET_BYTES.most + 1)
     KEY_SET_BYTES.check(len(document))

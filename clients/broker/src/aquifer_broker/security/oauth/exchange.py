@@ -33,6 +33,14 @@ class BearerExchange:
         self._validator = validator
 
     async def step(self, token: bytes) -> bytes | None:
+        """Validates the bearer token in a client's first message.
+
+        Returns an empty response on success, the RFC's error challenge for a refused token, and
+        None for the client's reply to that challenge.
+
+        Raises:
+            InvalidRequestError: The message is malformed, or asks to act as another user.
+        """
         if self.refusal:
             return None
         message = _FIRST_MESSAGE.fullmatch(token)

@@ -1,4 +1,7 @@
-"""Parses a JSON Web Key Set (RFC 7517), and chooses the key for a token."""
+"""Parses a JSON Web Key Set (RFC 7517), and chooses the key for a token.
+
+A key's *members* are the fields of its JSON object, as in the RFC.
+"""
 
 import base64
 import hashlib
@@ -57,7 +60,12 @@ class KeySet:
     """
 
     def __init__(self, document: bytes = b'{"keys": []}') -> None:
-        """Raises `ValueError` if it is no key set, and `InvalidRequestError` if it has too many keys."""
+        """Parses a key set's JSON document.
+
+        Raises:
+            ValueError: The document is not a key set.
+            InvalidRequestError: It has too many keys.
+        """
         try:
             entries = json.loads(document)["keys"]
         except ValueError, RecursionError, TypeError, KeyError:
@@ -76,6 +84,7 @@ class KeySet:
                 name = shortened(str(members.get("kid", f"number {position}")))
                 self.skipped.append((name, str(error)))
                 continue
+            # Every key is also listed under None, for tokens that name no key id.
             for key_id in {members.get("kid"), None}:
                 self._keys.setdefault(key_id, []).append(key)
         self.ids: Final = frozenset(self._keys)
@@ -99,6 +108,7 @@ class KeySet:
 
 
 def _parse(members: Mapping[str, Any]) -> _Key:
+    """Returns the key that the members describe, or raises `_UnusableKeyError`."""
     try:
         uses = members.get("key_ops", ["verify"])
         if members.get("use", "sig") != "sig" or "verify" not in uses:
@@ -112,12 +122,18 @@ def _parse(members: Mapping[str, Any]) -> _Key:
 
 
 def _verifiers(members: Mapping[str, Any]) -> dict[str, jwt.PyJWK]:
+    """Returns a verifier for each accepted algorithm that suits the key, from its public members.
+
+    Raises:
+        _UnusableKeyError: The key's type or algorithm is not accepted, or an RSA key is too short.
+    """
     kind = "RSA" if members["kty"] == "RSA" else f"{members['kty']} {members.get('crv')}"
     if kind not in _ALGORITHMS_BY_KIND:
         raise _UnusableKeyError(f"its kty and crv are not one of {', '.join(_ALGORITHMS_BY_KIND)}")
     public = {name: members[name] for name in _PUBLIC_MEMBERS if name in members}
     if length := _COORDINATE_BYTES.get(kind):
-        # Keycloak used to drop leading zero bytes, and Java's BigInteger can add one.
+        # Coordinates are padded to their exact length, because old versions of Keycloak drop
+        # leading zero bytes, and Java's BigInteger can add one.
         for name in ("x", "y"):
             number = base64url_decode(public[name]).lstrip(b"\0")
             public[name] = base64url_encode(number.rjust(length, b"\0")).decode()
@@ -134,7 +150,7 @@ def _verifiers(members: Mapping[str, Any]) -> dict[str, jwt.PyJWK]:
 
 
 def _thumbprints(members: Mapping[str, Any]) -> dict[str, str]:
-    """The thumbprints that a key states, or else those of its certificate."""
+    """Returns the thumbprints that a key states, and computes missing ones from its certificate."""
     found = {}
     with suppress(LookupError, TypeError, ValueError):
         certificate = base64.b64decode(members["x5c"][0])

@@ -71,10 +71,12 @@ class ProviderKeys:
         )
 
     async def including(self, key_id: str | None, thumbprints: Thumbprints = ()) -> KeySet:
-        """Returns the keys. If they lack a token's key, it first waits for a read that starts after the call.
+        """Returns the key set, after reading it again if it lacks the key that a token names.
+
+        That read starts after this call. The result may still lack the key.
 
         Raises:
-            UnavailableError: That read failed, so the key may well exist.
+            UnavailableError: The read failed, so the key may well exist.
         """
         if not self._keys.has(key_id, thumbprints):
             is_read = await self._read_again(lambda: self._keys.has(key_id, thumbprints))
@@ -101,12 +103,16 @@ class ProviderKeys:
         return finding if self._keys.ids else replace(finding, severity=Severity.ERROR)
 
     async def _read_again(self, is_needless: Callable[[], bool]) -> bool:
-        """Waits for a new read, which concurrent callers share. Returns False if it did not end in time."""
+        """Waits for a read that starts after this call, or until `is_needless()` becomes true.
+
+        Concurrent callers share one read. Returns False if neither happened in time.
+        """
         asked_s = time.monotonic()
 
         def is_done() -> bool:
             return self._attempted_s >= asked_s or is_needless()
 
+        # Requested reads are `spacing_s` apart. After that wait, the first caller wakes the loop.
         await self._wait(is_done, self._woken_s + self.spacing_s - asked_s)
         if not is_done() and self._woken_s < asked_s:
             self._woken_s = time.monotonic()
@@ -121,6 +127,10 @@ class ProviderKeys:
                     await self._attempt_ended.wait()
 
     async def _read(self) -> None:
+        """Reads the keys once, and wakes the callers that wait for a read.
+
+        A failure is recorded, and raised as `UnavailableError` so that the loop backs off.
+        """
         started_s = time.monotonic()
         with _TRACER.start_as_current_span(
             semconv.JWKS_READ_SPAN.name,
@@ -139,8 +149,10 @@ class ProviderKeys:
                 raise UnavailableError(f"cannot read the keys at {self._name}: {self._failure}")
 
     def _use(self, document: bytes) -> None:
-        """Replaces the keys. It does so even if the new set has no usable key, because the provider
-        has withdrawn the old ones.
+        """Replaces the keys with those in a key set document, and logs what has changed.
+
+        If the new set has no usable key, this raises `ValueError` but still replaces the old keys,
+        because the provider has withdrawn them.
         """
         before, self._keys, self._failure = self._keys, KeySet(document), None
         for key_id, reason in sorted(set(self._keys.skipped) - set(before.skipped)):

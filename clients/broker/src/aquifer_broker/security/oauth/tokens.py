@@ -95,10 +95,10 @@ def _algorithm_and_key_names(encoded_header: str) -> tuple[str, str | None, Thum
 
 
 def _user(claims: Mapping[str, Any], claim: str) -> str:
-    """The user name in a claim.
+    """Returns the user name in the given claim, or raises `TokenRefusedError`.
 
-    Surrounding spaces are refused: Kafka would trim them, which makes two of the provider's users
-    one.
+    A name with surrounding spaces is refused: Kafka would trim them, which would merge two of the
+    provider's users.
     """
     name = claims.get(claim)
     if not (isinstance(name, str) and name and name.isprintable() and name == name.strip()):
