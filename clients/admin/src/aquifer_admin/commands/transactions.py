@@ -54,6 +54,11 @@ async def commit(
 async def _end(
     session: Session, producer_id: int, topic: str, partition: int | None, *, commit: bool
 ) -> Report:
+    """Commits or aborts a producer's hanging transactions, and reports their partitions.
+
+    An empty `topic` means all topics. Exits with 1 if a partition fails, or if no transaction
+    hangs.
+    """
     if partition is not None and not topic:
         raise typer.BadParameter("--partition needs --topic")
     ended = await end_hanging(session, producer_id, topic, partition, commit=commit)

@@ -81,18 +81,19 @@ async def wal(
         if not yes:
             raise typer.BadParameter("--release deletes records permanently; add --yes")
         return await _release(session, release)
-    found = await read_inventory(session, limit)
-    summary, pins = asdict(found.summary), list(map(asdict, found.pins))
-    # The files of an epoch share one long `pinned_by`, which `asdict` would copy for each.
+    inventory = await read_inventory(session, limit)
+    summary, pins = asdict(inventory.summary), list(map(asdict, inventory.pins))
+    # This avoids `asdict`, which would copy the long `pinned_by` list that an epoch's files share.
     files = [
-        {field.name: getattr(file, field.name) for field in fields(file)} for file in found.files
+        {field.name: getattr(file, field.name) for field in fields(file)}
+        for file in inventory.files
     ]
-    epochs = [_epoch_document(epoch, found.now_ms) for epoch in found.epochs]
+    epochs = [_epoch_document(epoch, inventory.now_ms) for epoch in inventory.epochs]
     oldest_pins = sorted(pins, key=lambda pin: -pin["oldest_age_ms"])[: limit or None]
     parts = [
         details("WAL", _SUMMARY, summary),
         table("Pins", _PINS, oldest_pins, caption=_caption(limit, len(pins))),
-        table("Files", _FILES, files, caption=_caption(limit, found.summary.file_count)),
+        table("Files", _FILES, files, caption=_caption(limit, inventory.summary.file_count)),
     ]
     if epochs:
         title, caption = "Epochs of coordinated topics", _caption(limit, len(epochs))

@@ -1,4 +1,8 @@
-"""Which offsets and bytes of each partition are in the bucket, in WAL files and on disks."""
+"""Measures which offsets and bytes of each partition are in the bucket, in WAL files and on disks.
+
+An *extent* is the part of a partition that is in one of those places. The metadata service gives
+the totals of remote segments (`RemoteUsage`), and each broker those of its logs (`LogUsage`).
+"""
 
 import asyncio
 from collections import defaultdict
@@ -50,7 +54,10 @@ _NO_SEGMENTS: Final = RemoteUsage()
 
 
 class Pending(NamedTuple):
-    """What merging, compaction and the deletion of their inputs have yet to do; see the message `RemoteUsage`."""
+    """The work that merging and compaction have yet to do, and the replaced segments to delete.
+
+    The fields are those of the message `RemoteUsage`.
+    """
 
     unmerged_segments: int = 0
     uncompacted_bytes: int = 0
@@ -128,14 +135,14 @@ class TopicExtents:
 
     @property
     def why_segments_unknown(self) -> str | None:
-        """The answer of `ClusterView.why_segments_unknown`."""
+        """A clause on why the metadata service does not keep the topic's segments; None if it does."""
         return (
             self.cluster.why_segments_unknown(self.layout) if self.cluster and self.layout else None
         )
 
     @property
     def advice(self) -> str | None:
-        """The result of `Retention.advice`, if the topic's settings are known."""
+        """A line on how to free the topic's disks; None if there is none, or its settings are unknown."""
         if not self.has_settings:
             return None
         return self.retention.advice(self.name, is_apache_kafka=self.is_apache_kafka)
@@ -167,7 +174,11 @@ class TopicExtents:
 
     @property
     def pending(self) -> Pending | None:
-        """The work that merging and compaction have left; None unless the topic is diskless."""
+        """The work that merging and compaction have left; None unless the topic is diskless.
+
+        Unmerged segments count only if the topic is not compacted, and uncompacted bytes only if it
+        is.
+        """
         if self.kind not in (Kind.LEADER_BASED, Kind.COORDINATED):
             return None
         total = Pending(*map(sum, zip(*(part.pending for part in self.partitions), strict=True)))
@@ -178,16 +189,18 @@ class TopicExtents:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Extents:
-    """The answer of `read_extents`.
+    """Where the records of the topics are, and the facts about the cluster that their costs depend on.
 
     Attributes:
-        topics: by name and id.
-        wal_limits: of the brokers that answered.
+        topics: sorted by name and id.
+        wal_limits: the WAL settings of each broker that answered.
         notices: what is missing from the figures, and why; one sentence each.
         is_complete: every broker that has a share in the figures has answered.
-        traffic: of the same brokers, by id, if all topics were read.
-        storage_zones: of each working storage replica, empty for one without a zone; None if they were not asked.
-        awaits_mirror: the database is known not to be protected, so each commit of a WAL file is mirrored at once.
+        traffic: the recent traffic of the brokers that answered, by id, if all topics were read.
+        storage_zones: the zone of each working storage replica, empty for one without a zone; None
+            if they were not asked.
+        awaits_mirror: the database is known not to be protected, so each commit of a WAL file is
+            mirrored at once.
     """
 
     topics: Sequence[TopicExtents]
@@ -208,15 +221,16 @@ async def read_extents(
     ask_brokers: bool = True,
     ask_storage: bool = False,
 ) -> Extents:
-    """Finds where the records are, for all topics or those with a name, of the broker nodes and of Apache Kafka.
+    """Measures where the records are, for all topics or those called `topic`, in all clusters.
 
-    Makes a few calls to the metadata service and one to each broker node, whatever the number of partitions.
-    A broker that does not answer becomes a notice.
+    Makes a few calls to the metadata service and one to each broker node, whatever the number of
+    partitions. A broker that does not answer becomes a notice.
 
     Args:
-        clusters: a recent answer of `read_clusters`, to save reading it again.
+        clusters: a recent result of `read_clusters`, to save reading it again.
         ask_brokers: False leaves disks and WAL files unknown.
-        ask_storage: True also asks each storage replica for its zone.
+        ask_storage: True also reads the zone of each storage replica, and whether the database is
+            protected.
 
     Raises:
         RemoteResourceNotFoundError: no topic has the name.
@@ -224,22 +238,28 @@ async def read_extents(
     """
     snapshot = clusters.nodes.snapshot if clusters else await session.metadata.snapshot()
     topics = [info for info in snapshot.topics if topic in (None, info.name)]
-    holders = {replica for info in topics for part in info.partitions for replica in part.replicas}
+    replica_brokers = {
+        replica for info in topics for part in info.partitions for replica in part.replicas
+    }
     # Any live broker may cache a coordinated partition.
-    asked = [broker for broker in snapshot.brokers if broker.alive or broker.broker_id in holders]
-    asked = asked if topics and ask_brokers else []
-    reports = asyncio.gather(*(read_broker_usage(session, broker, topic or "") for broker in asked))
+    brokers_to_ask = [
+        broker for broker in snapshot.brokers if broker.alive or broker.broker_id in replica_brokers
+    ]
+    brokers_to_ask = brokers_to_ask if topics and ask_brokers else []
+    usage_calls = asyncio.gather(
+        *(read_broker_usage(session, broker, topic or "") for broker in brokers_to_ask)
+    )
     try:
         remote = await read_remote_usage(session, topic or "")
         defaults = await read_topic_defaults(session.metadata, snapshot)
         clusters = clusters or await read_clusters(session, topic, snapshot)
-        brokers = await reports
+        brokers = await usage_calls
     finally:
-        reports.cancel()
-        await asyncio.gather(reports, return_exceptions=True)
+        usage_calls.cancel()
+        await asyncio.gather(usage_calls, return_exceptions=True)
     extents = combine(clusters, topics, remote, brokers, defaults)
     if topic is not None and not extents.topics:
-        topic_in(snapshot, topic)
+        topic_in(snapshot, topic)  # raises the error for an unknown topic
     if ask_storage:
         zones = await session.storage.channel.zones() if session.options.storage else []
         durability = database_state(await session.metadata.describe_database()).durability
@@ -255,9 +275,11 @@ def combine(
     brokers: Sequence[BrokerUsage],
     defaults: Mapping[str, Any],
 ) -> Extents:
-    """Joins the answers for some topics of the broker nodes, and for all of Apache Kafka.
+    """Joins remote segment totals and the brokers' usage into the extents of each topic.
 
-    Any other topic with segments counts as Kafka's.
+    The result has the broker nodes' `topics`, every topic of Apache Kafka that has replicas, and
+    every other topic that has segments. Such a topic counts as Kafka's, unless the broker nodes
+    have it. `defaults` are the broker nodes' parsed defaults of topic configs.
     """
     segments: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
     for row in remote:
@@ -267,26 +289,32 @@ def combine(
     for broker in brokers:
         for key, log in broker.logs.items():
             logs[key][broker.broker_id] = log
-    nodes, found = clusters.nodes, []
+    nodes, extents = clusters.nodes, []
     knows_segments = not uses_metadata_topic(nodes.snapshot)
     for topic in topics:
         topic_id, retention = str(topic.topic_id), retention_of(topic.configs, defaults)
-        tiered = segments.pop(topic_id, {}) if knows_segments else None
+        remote_usage = segments.pop(topic_id, {}) if knows_segments else None
         usage = [logs.get((topic_id, info.partition), {}) for info in topic.partitions]
-        found.append(_topic(nodes, topic, retention, tiered, usage))
+        extents.append(_topic(nodes, topic, retention, remote_usage, usage))
     for view in clusters.of_kafka:
-        for own in view.topics.values():
-            if any(info.replicas for info in own.info.partitions):
-                retention = own.settings or Retention({REMOTE_STORAGE_ENABLE: own.is_tiered})
-                usage = list(map(view.log_usage, partitions_of(own.info)))
-                tiered = None if view.why_segments_unknown(own.info) else segments[own.topic_id]
-                found.append(_topic(view, own.info, retention, tiered, usage))
-    described = {str(topic.topic_id) for topic in nodes.snapshot.topics}
-    described |= {topic.topic_id for topic in found}
-    found += [
+        for kafka_topic in view.topics.values():
+            if any(info.replicas for info in kafka_topic.info.partitions):
+                retention = kafka_topic.settings or Retention(
+                    {REMOTE_STORAGE_ENABLE: kafka_topic.is_tiered}
+                )
+                usage = list(map(view.log_usage, partitions_of(kafka_topic.info)))
+                remote_usage = (
+                    None
+                    if view.why_segments_unknown(kafka_topic.info)
+                    else segments[kafka_topic.topic_id]
+                )
+                extents.append(_topic(view, kafka_topic.info, retention, remote_usage, usage))
+    known_ids = {str(topic.topic_id) for topic in nodes.snapshot.topics}
+    known_ids |= {topic.topic_id for topic in extents}
+    extents += [
         _only_segments(rows)
         for topic_id, rows in segments.items()
-        if topic_id not in described and any(row.segments for row in rows.values())
+        if topic_id not in known_ids and any(row.segments for row in rows.values())
     ]
     notices = [
         f"Broker {broker.broker_id} is not counted: {broker.problem}."
@@ -294,7 +322,7 @@ def combine(
         if broker.problem
     ] + clusters.notices
     return Extents(
-        topics=sorted(found, key=lambda topic: (topic.name, topic.topic_id)),
+        topics=sorted(extents, key=lambda topic: (topic.name, topic.topic_id)),
         clusters=clusters,
         wal_limits=[broker.wal_limits for broker in brokers if broker.wal_limits is not None],
         traffic={broker.broker_id: broker.traffic for broker in brokers if broker.traffic},
@@ -310,8 +338,10 @@ def _topic(
     remote: Mapping[int, RemoteUsage] | None,
     logs: Sequence[Mapping[int, LogUsage]],
 ) -> TopicExtents:
-    """Joins a topic's sizes. `logs` has the usage of each partition by broker, and `remote` is None
-    if the segments are unknown.
+    """Builds a topic's extents from the sizes of its partitions.
+
+    `remote` has the segment totals by partition number, or is None if the segments are unknown.
+    `logs` has, for each partition in order, its usage by broker id.
     """
     has_wal, partitions = may_have_placeholders(topic.configs), []
     for info, usage in zip(topic.partitions, logs, strict=True):
@@ -329,6 +359,7 @@ def _topic(
 
 
 def _only_segments(remote: Mapping[int, RemoteUsage]) -> TopicExtents:
+    """Builds the extents of a topic of which only segment totals, by partition number, are known."""
     where = next(iter(remote.values())).partition
     partitions = [
         _partition(number, -1, remote[number], {}, has_wal=False) for number in sorted(remote)
@@ -350,6 +381,11 @@ def _partition(
     *,
     has_wal: bool,
 ) -> PartitionExtents:
+    """Builds a partition's extents from its segment totals and its `logs`' usage by broker id.
+
+    The offsets come from the leader's log, or else from the longest log, or else from the segments.
+    `leader` is -1 if there is none. `remote` is None if the segments are unknown.
+    """
     log = logs.get(leader) or max(logs.values(), key=lambda log: log.log_end_offset, default=None)
     bucket = remote and Extent(remote.start_offset, remote.end_offset, remote.size_bytes)
     start, end, retained_bytes = bucket or _EMPTY
@@ -359,9 +395,14 @@ def _partition(
         start, end = log.log_start_offset, log.log_end_offset
         disk_bytes = sum([log.disk_bytes for log in logs.values()])
         disk = Extent(log.local_log_start_offset, end, disk_bytes)
-        used = log.wal
-        wal = Extent(used.start_offset, used.end_offset, used.size_bytes) if has_wal else _EMPTY
+        wal_usage = log.wal
+        wal = (
+            Extent(wal_usage.start_offset, wal_usage.end_offset, wal_usage.size_bytes)
+            if has_wal
+            else _EMPTY
+        )
         if remote is None:
+            # The size of the tiered records is estimated from the local bytes per record.
             tiered_end = log.highest_remote_offset + 1
             bucket = Extent(start, tiered_end, None) if tiered_end > start else None
             records = max(1, end - log.growth.start_offset)
@@ -384,21 +425,26 @@ def _partition(
 
 
 def _untiered_bytes(log: LogUsage, tiered_end: int) -> int:
-    """Estimates the bytes that are in no segment.
+    """Estimates a log's bytes that are in no remote segment. The segments end before `tiered_end`.
 
-    A broker learns of copies late, above all after a restart, so those are taken off in proportion.
+    A broker learns of copies late, above all after a restart. So if the segments reach further than
+    the broker knows, its `local_only_bytes` are reduced in proportion to the offsets.
     """
-    first = max(log.highest_remote_offset + 1, log.local_log_start_offset)
-    if tiered_end <= first:
+    first_local_only = max(log.highest_remote_offset + 1, log.local_log_start_offset)
+    if tiered_end <= first_local_only:
         return log.local_only_bytes
     end = log.log_end_offset
-    return log.local_only_bytes * max(0, end - tiered_end) // max(1, end - first)
+    return log.local_only_bytes * max(0, end - tiered_end) // max(1, end - first_local_only)
 
 
 def _growth(
     remote: RemoteUsage | None, log: LogUsage | None, end_offset: int, untiered_bytes: int
 ) -> Growth | None:
-    """Measures the growth since the first segment or the start of the local log, whichever reaches further back."""
+    """Returns what a partition has gained since its oldest known timestamp; None if none is known.
+
+    It measures from the end of the first remote segment, whose timestamp is that of its newest
+    record, or from the start of the local log, whichever reaches further back.
+    """
     local = log.growth if log is not None and log.HasField("growth") else None
     if remote and remote.segments and (not local or remote.first_end_offset < local.start_offset):
         size_bytes = remote.size_bytes - remote.first_size_bytes + untiered_bytes

@@ -1,4 +1,10 @@
-"""What each topic costs a month, as it is and as another kind. docs/use/cost.md gives the formulas."""
+"""Estimates what each topic costs a month, as it is and as another kind.
+
+A topic's *load* has the inputs of the estimate, above all its write rate. A *bill* is the monthly
+cost of that load as one kind of topic. *Crossings* are the followers of a partition in another zone
+than its leader. A *diskless mode* is one of the two diskless kinds, leader-based and coordinated.
+docs/use/cost.md gives the formulas.
+"""
 
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -35,7 +41,13 @@ cluster that was not asked.
 """
 _MAX_NAMED: Final = 3
 _PLACEHOLDER_BYTES: Final = 112
+"""The size of the entry that says where a diskless batch is."""
 _PART_BYTES: Final = 32 << 20
+_SMALL_COPY_PUTS: Final = 3
+"""The writes that copy a segment of up to two parts."""
+_MULTIPART_COPY_PUTS: Final = 5
+"""The writes that copy a larger segment, besides one for each part."""
+_ANY_BROKER: Final = -1
 _MIRROR_PUTS_PER_S: Final = 1.0
 _AWAITED_PUTS_PER_S: Final = 25.0
 """A shard's uploads, one after another, on a store that takes 40 ms for each."""
@@ -107,15 +119,16 @@ class TopicCost:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Costs:
-    """The answer of `estimate_costs`.
+    """The estimated costs of some topics, with their totals and assumptions.
 
     Attributes:
         topics: the most expensive first, and those without an estimate last.
         notices: what is missing from the figures.
         assumed: what the estimates rest on; one sentence each.
-        total_cost: of the topics that have an estimate, as they are. None if that leaves out all that cost anything.
-        all_diskless_cost: if all `topics` that can became diskless together. They would share WAL files,
-            so it can be far below the sum of their alternatives.
+        total_cost: the current cost of the topics that have an estimate. None if that is 0 while
+            some topic has no estimate.
+        all_diskless_cost: the total if all `topics` that can be diskless became so together. They
+            would share WAL files, so this can be far below the sum of their alternatives.
     """
 
     prices: Prices
@@ -137,7 +150,11 @@ class Costs:
         for topic in self.topics:
             if topic.no_estimate:
                 names[topic.no_estimate].append(topic.extents.name)
-        return [f"No estimate for {_listed(own)}: {why.text}." for why, own in names.items() if own]
+        return [
+            f"No estimate for {_listed(topics)}: {cause.text}."
+            for cause, topics in names.items()
+            if topics
+        ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,10 +162,13 @@ class _Load:
     """The inputs of a topic's bills.
 
     Attributes:
-        settings: the topic's own.
-        tiered_settings: its own if it is tiered, and otherwise with the advised changes.
-        crossings: followers in another zone than their leader, per partition.
-        copy_share, wal_share: how much of the storage traffic of its leaders, and of all brokers, crosses zones.
+        settings: the topic's own settings.
+        tiered_settings: the same if the topic is tiered, and otherwise with the advised changes.
+        replicas: the average number of replicas of a partition.
+        crossings: the average number of a partition's followers in another zone than its leader.
+        copy_share: the share of its leaders' storage traffic that crosses zones.
+        wal_share: the share of all brokers' storage traffic that crosses zones.
+        brokers: how many brokers write WAL files.
     """
 
     topic: TopicExtents
@@ -172,9 +192,11 @@ def estimate_costs(
     now_ms: int | None = None,
     measured: Mapping[str, Rate] | None = None,
 ) -> Costs:
-    """Prices topics, or `only` those with some names, without any call. `extents` must have all topics.
+    """Estimates the monthly costs of all topics, or of `only` those with some names. Makes no calls.
 
-    `measured` has current rates by topic id, for the topics whose records are too young to tell one.
+    `extents` must have all topics even with `only`, because diskless topics share the cost of WAL
+    files. `measured` has current write rates by topic id, for the topics whose records are too
+    young to give a rate.
     """
     cluster = _Cluster(extents, prices, assumptions or Assumptions())
     now_ms = SystemClock().now_ms() if now_ms is None else now_ms
@@ -185,19 +207,23 @@ def estimate_costs(
             loads.append(cluster.load_of(topic, rate))
         elif only is None or topic.name in only:
             omitted.append(TopicCost(extents=topic, no_estimate=rate))
-    sharing = {kind: [load for load in loads if load.topic.kind is kind] for kind in _DISKLESS}
-    writers = {kind: cluster.writers(kind, sharing) for kind in _DISKLESS}
+    loads_by_mode = {
+        kind: [load for load in loads if load.topic.kind is kind] for kind in _DISKLESS
+    }
+    writers = {kind: cluster.writers(kind, loads_by_mode) for kind in _DISKLESS}
     loads = [load for load in loads if only is None or load.topic.name in only]
     estimates = [(load, cluster.estimate(load, writers)) for load in loads]
     estimates.sort(key=lambda pair: -pair[1].current.total_cost)
     # For the total with every eligible topic diskless: the classic ones would share WAL files with
     # those that already are.
-    joining = [
+    would_convert = [
         load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
     ]
-    together = _WalWriters(cluster.limits, Kind.COORDINATED, sharing[Kind.COORDINATED] + joining)
+    shared_writers = _WalWriters(
+        cluster.limits, Kind.COORDINATED, loads_by_mode[Kind.COORDINATED] + would_convert
+    )
     all_diskless = (
-        cluster.bill(load, Kind.COORDINATED, {Kind.COORDINATED: together})
+        cluster.bill(load, Kind.COORDINATED, {Kind.COORDINATED: shared_writers})
         if priced.diskless and load.topic.kind is not Kind.LEADER_BASED
         else priced.current
         for load, priced in estimates
@@ -209,16 +235,23 @@ def estimate_costs(
 
     return Costs(
         prices=prices,
-        topics=[TopicCost(extents=load.topic, estimate=own) for load, own in estimates] + omitted,
+        topics=[
+            TopicCost(extents=load.topic, estimate=topic_estimate)
+            for load, topic_estimate in estimates
+        ]
+        + omitted,
         notices=extents.notices,
-        assumed=_assumed_storage(loads) + cluster.assumed(loads) if loads else [],
+        assumed=_storage_assumptions(loads) + cluster.assumed(loads) if loads else [],
         total_cost=total(estimate.current for _, estimate in estimates),
         all_diskless_cost=total(all_diskless),
     )
 
 
 class _WalWriters:
-    """The uploads of one diskless mode. Its topics share them, and pay in proportion to their bytes."""
+    """The WAL uploads of one diskless mode.
+
+    The topics of that mode, its *members*, share the uploads, and pay in proportion to their bytes.
+    """
 
     def __init__(
         self,
@@ -229,7 +262,13 @@ class _WalWriters:
         *,
         awaits_mirror: bool = False,
     ) -> None:
-        """`measured_per_s` counts where it is above the usual rate, as while producers are behind."""
+        """Sums up the write rates of the members.
+
+        Args:
+            measured_per_s: the brokers' actual uploads per second. It counts only if it is above
+                the configured rate, as it is while producers are behind.
+            awaits_mirror: each commit waits for its write of the journal's mirror.
+        """
         self._limits = limits
         self._measured_per_s = measured_per_s
         self._kind = kind
@@ -239,7 +278,8 @@ class _WalWriters:
         layouts = (member.topic.layout for member in members if member.rate.bytes_per_s)
         shards = {info.shard for layout in layouts if layout for info in layout.partitions}
         self._shards = max(1, len(shards))
-        # Apache Kafka's topics share files only with each other.
+        # The sums are keyed by `is_apache_kafka`, because Apache Kafka's topics would share files
+        # only with each other.
         self._bytes_per_s = {False: 0.0, True: 0.0}
         self._batches_per_s = {False: 0.0, True: 0.0}
         for member in members:
@@ -247,7 +287,10 @@ class _WalWriters:
             self._batches_per_s[member.topic.is_apache_kafka] += member.rate.batches_per_s
 
     def share_of(self, load: _Load) -> tuple[float, float]:
-        """WAL files and writes of the journal's mirror per second, for a member or a topic that joins them."""
+        """Returns a topic's share of the WAL files, and of the mirror's writes, per second.
+
+        A topic that is not a member is priced as if it joined the members.
+        """
         if not load.rate.bytes_per_s:
             return 0, 0
         bytes_per_s = self._bytes_per_s[load.topic.is_apache_kafka]
@@ -256,19 +299,29 @@ class _WalWriters:
             bytes_per_s += load.rate.bytes_per_s
             batches_per_s += load.rate.batches_per_s
         measured_per_s = 0 if load.topic.is_apache_kafka else self._measured_per_s
-        paced = min(batches_per_s, max(load.brokers * self._limits.puts_per_second, measured_per_s))
-        files = max(paced, bytes_per_s / self._limits.file_bytes)
-        most = (
+        # Brokers upload at their configured pace, but at most one file per batch, and more often
+        # if the files would be full.
+        timed_files = min(
+            batches_per_s, max(load.brokers * self._limits.puts_per_second, measured_per_s)
+        )
+        files = max(timed_files, bytes_per_s / self._limits.file_bytes)
+        max_mirror_puts_per_shard = (
             max(_AWAITED_PUTS_PER_S, files / self._shards)
             if self._awaits_mirror
             else _MIRROR_PUTS_PER_S
         )
-        mirror = min(files, most) * self._shards if self._kind is Kind.COORDINATED else 0
+        mirror = (
+            min(files, max_mirror_puts_per_shard) * self._shards
+            if self._kind is Kind.COORDINATED
+            else 0
+        )
         share = load.rate.bytes_per_s / bytes_per_s
         return files * share, mirror * share
 
 
 class _Brokers(NamedTuple):
+    """A cluster's racks by broker id, and its numbers of live brokers and of their zones."""
+
     racks: Mapping[int, str]
     live: int
     zones: int
@@ -284,6 +337,12 @@ _ASSUMED_BROKERS: Final = _Brokers({}, _USUAL_REPLICAS, _USUAL_REPLICAS)
 
 
 class _Cluster:
+    """Prices topics, given the brokers, zones and WAL settings of the clusters that have them.
+
+    Brokers that are set up for a store with free requests are priced at the default rate of
+    uploads.
+    """
+
     def __init__(self, extents: Extents, prices: Prices, assumptions: Assumptions) -> None:
         self._prices = prices
         self._assumptions = assumptions
@@ -291,10 +350,10 @@ class _Cluster:
         self._by_cluster = {view: _Brokers.of(view.snapshot.brokers) for view in views}
         self._storage_zones = extents.storage_zones
         self._awaits_mirror = extents.awaits_mirror
-        self._preferred: dict[ClusterView | None, Mapping[int, str]] = {
+        self._preferred_zones: dict[ClusterView | None, Mapping[int, str]] = {
             view: view.preferred_zones for view in extents.clusters.of_kafka
         }
-        self._shares: dict[tuple[ClusterView | None, int], dict[int, float]] = {}
+        self._crossing_shares: dict[tuple[ClusterView | None, int], dict[int, float]] = {}
         self.limits = reported = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
         self._puts_per_s = wal_puts_per_s(extents.traffic.values())
         self._has_free_requests = reported.puts_per_second >= FREE_PUTS_PER_S
@@ -306,25 +365,36 @@ class _Cluster:
             )
 
     def writers(self, kind: Kind, sharing: Mapping[Kind, Sequence[_Load]]) -> _WalWriters:
-        """The uploads of a mode. Brokers count those of both together, so modes that are written share them equally."""
-        written = [
+        """Returns the WAL uploads of the diskless mode `kind`. `sharing` has the loads of each mode.
+
+        Brokers measure the uploads of both modes as one rate, so that rate is split equally between
+        the modes that are being written.
+        """
+        written_modes = [
             mode for mode, loads in sharing.items() if any(load.rate.bytes_per_s for load in loads)
         ]
-        counts = kind in written and not (self._has_free_requests or self._assumptions.brokers)
-        measured_per_s = self._puts_per_s / len(written) if counts else 0
+        uses_measured_rate = kind in written_modes and not (
+            self._has_free_requests or self._assumptions.brokers
+        )
+        measured_per_s = self._puts_per_s / len(written_modes) if uses_measured_rate else 0
         return _WalWriters(
             self.limits, kind, sharing[kind], measured_per_s, awaits_mirror=self._awaits_mirror
         )
 
     def load_of(self, topic: TopicExtents, rate: WriteRate) -> _Load:
+        """Collects the inputs of a topic's bills: its settings, replicas, and traffic between zones."""
         settings = _settings(topic, rate)
         changes = {} if topic.kind is Kind.TIERED else settings.changes_to_tier()
         zones = self._assumptions.zones or max(1, self._brokers(topic).zones)
         replicas, crossings = self._placement(topic, zones)
-        if (topic.cluster, zones) not in self._shares:
-            self._shares[topic.cluster, zones] = self._storage_shares(topic.cluster, zones)
-        shares = self._shares[topic.cluster, zones]
-        led = [shares[part.leader] for part in topic.partitions if part.leader in shares]
+        if (topic.cluster, zones) not in self._crossing_shares:
+            self._crossing_shares[topic.cluster, zones] = self._storage_shares(topic.cluster, zones)
+        share_by_broker = self._crossing_shares[topic.cluster, zones]
+        leader_shares = [
+            share_by_broker[part.leader]
+            for part in topic.partitions
+            if part.leader in share_by_broker
+        ]
         return _Load(
             topic=topic,
             rate=rate,
@@ -332,13 +402,17 @@ class _Cluster:
             tiered_settings=settings.changed(changes),
             replicas=replicas,
             crossings=crossings,
-            copy_share=fmean(led or shares.values()),
-            wal_share=fmean(shares.values()),
+            copy_share=fmean(leader_shares or share_by_broker.values()),
+            wal_share=fmean(share_by_broker.values()),
             zones=zones,
             brokers=self._assumptions.brokers or self._brokers(topic).live,
         )
 
     def estimate(self, load: _Load, writers: Mapping[Kind, _WalWriters]) -> Estimate:
+        """Returns a topic's bills as a classic, a tiered and a diskless topic, one of which is current.
+
+        A topic that is not diskless has the coordinated kind as its diskless alternative.
+        """
         topic = load.topic
         diskless = topic.kind if topic.kind in _DISKLESS else Kind.COORDINATED
         bills = {
@@ -356,19 +430,20 @@ class _Cluster:
         )
 
     def assumed(self, loads: Sequence[_Load]) -> list[str]:
+        """Returns a sentence for each assumption about clients, zones, uploads and write rates."""
         consumers, zones = self._assumptions.consumers, self._assumptions.zones
         texts = [
             f"Each record is read {'once' if consumers == 1 else f'{consumers} times'} while it is"
             " new (--consumers). Clients of diskless topics stay in their zone; others do not."
         ]
         texts += self._assumed_of_zones(loads)
-        if writers := max(
+        if writer_count := max(
             (load.brokers for load in loads if load.topic.kind in _DISKLESS), default=0
         ):
             puts_per_s = self.limits.puts_per_second
             cost = self._prices.of_requests(puts=puts_per_s * MONTH_S, gets=0)
             texts.append(
-                f"Diskless writes are spread over {writers} broker(s), counting each worker of a "
+                f"Diskless writes are spread over {writer_count} broker(s), counting each worker of a "
                 f"unit (--brokers). Each uploads up to {puts_per_s:g} partly filled WAL files a "
                 f"second, for {cost:,.2f} {self._prices.currency} a month."
             )
@@ -379,13 +454,13 @@ class _Cluster:
                     f"for free ones, and upload {self._puts_per_s:,.1f} files a second now, which "
                     f"would cost {cost:,.2f} {self._prices.currency} a month."
                 )
-            elif self._puts_per_s > writers * puts_per_s and not self._assumptions.brokers:
+            elif self._puts_per_s > writer_count * puts_per_s and not self._assumptions.brokers:
                 texts.append(
                     f"In the last minutes they uploaded {self._puts_per_s:,.1f} files a second in "
                     "all, so that rate is used."
                 )
-        if unasked := [load.topic for load in loads if not load.topic.has_settings]:
-            is_assumed = any(topic.layout is None for topic in unasked)
+        if without_settings := [load.topic for load in loads if not load.topic.has_settings]:
+            is_assumed = any(topic.layout is None for topic in without_settings)
             replicas = f"{_USUAL_REPLICAS} replicas" if is_assumed else "replicas"
             texts.append(
                 f"Without --bootstrap, Apache Kafka's settings are not visible. Its topics are taken to have {replicas}"
@@ -406,6 +481,7 @@ class _Cluster:
         return texts
 
     def _assumed_of_zones(self, loads: Sequence[_Load]) -> list[str]:
+        """Returns a sentence for each assumption about the zones of replicas, clients and storage."""
         zones, texts = self._assumptions.zones, []
         if zones is not None:
             texts.append(
@@ -423,27 +499,34 @@ class _Cluster:
         return _ASSUMED_BROKERS
 
     def _storage_shares(self, cluster: ClusterView | None, zones: int) -> dict[int, float]:
-        """The `crossing_share` of each live broker.
+        """Returns the share of each live broker's storage traffic that crosses zones, by broker id.
 
-        The id -1 stands for all if they need not or cannot be told apart.
+        The single key `_ANY_BROKER` stands for all brokers if they need not or cannot be told
+        apart.
         """
         if self._storage_zones is None or self._assumptions.zones is not None:
-            return {-1: 0}
+            return {_ANY_BROKER: 0}
         shares = {}
         brokers = cluster.snapshot.brokers if cluster else ()
         for broker in brokers:
             if broker.alive:
-                preferred = self._preferred.get(cluster, {}).get(broker.broker_id, broker.rack)
+                preferred = self._preferred_zones.get(cluster, {}).get(
+                    broker.broker_id, broker.rack
+                )
                 shares[broker.broker_id] = crossing_share(
                     self._storage_zones,
                     rack=broker.rack or preferred,
                     preferred=preferred,
                     zones=zones,
                 )
-        return shares or {-1: 1 - 1 / zones}
+        return shares or {_ANY_BROKER: 1 - 1 / zones}
 
     def _placement(self, topic: TopicExtents, zones: int) -> tuple[float, float]:
-        """Replicas and crossings. A coordinated topic has no replicas, so its alternatives get the usual number."""
+        """Returns a partition's average number of replicas, and of followers outside the leader's zone.
+
+        A coordinated topic has no replicas, so its alternatives get the usual number. Replicas are
+        taken to be spread evenly over the `zones` unless their actual racks are to be used.
+        """
         brokers, layout = self._brokers(topic), topic.layout
         if layout is None or topic.kind is Kind.COORDINATED:
             usual = min(_USUAL_REPLICAS, brokers.live)
@@ -462,22 +545,29 @@ class _Cluster:
         return replicas / partitions, crossings / partitions
 
     def bill(self, load: _Load, kind: Kind, writers: Mapping[Kind, _WalWriters]) -> Bill:
+        """Returns the monthly storage, requests and traffic of a load as a topic of `kind`, with prices.
+
+        The rates are per second until the `Bill` is built.
+        """
         segment = self._segment(load, kind)
         disk_bytes, store_bytes = map(round, _stored(load, kind, segment))
-        elsewhere = 1 - 1 / load.zones
+        other_zone_share = 1 - 1 / load.zones
         if kind in _DISKLESS:
-            files, mirror = writers[kind].share_of(load)
-            puts = files + mirror + _segment_puts_per_s(load.rate, segment)
-            gets = files * load.zones
-            crossings = load.crossings if kind is Kind.LEADER_BASED else elsewhere * load.zones
-            traffic = load.rate.batches_per_s * _PLACEHOLDER_BYTES * (crossings + elsewhere)
+            wal_files, mirror_puts = writers[kind].share_of(load)
+            puts = wal_files + mirror_puts + _segment_puts_per_s(load.rate, segment)
+            gets = wal_files * load.zones
+            crossings = (
+                load.crossings if kind is Kind.LEADER_BASED else other_zone_share * load.zones
+            )
+            # Each batch's placeholder is sent for its commit, and then to the other zones.
+            traffic = load.rate.batches_per_s * _PLACEHOLDER_BYTES * (crossings + other_zone_share)
             # A record is uploaded in a WAL file, read in each other zone, and copied in a segment.
             traffic += load.rate.bytes_per_s * (load.zones * load.wal_share + load.copy_share)
         else:
             is_copied = kind is Kind.TIERED and load.tiered_settings.is_copied
             puts = _segment_puts_per_s(load.rate, segment) if is_copied else 0
-            clients = 1 + self._assumptions.consumers
-            gets, traffic = 0, load.rate.bytes_per_s * (load.crossings + clients * elsewhere)
+            clients = 1 + self._assumptions.consumers  # the producer and the consumers
+            gets, traffic = 0, load.rate.bytes_per_s * (load.crossings + clients * other_zone_share)
             traffic += load.rate.bytes_per_s * load.copy_share if is_copied else 0
         prices = self._prices
         return Bill(
@@ -502,25 +592,35 @@ class _Cluster:
 
 
 def _settings(topic: TopicExtents, rate: WriteRate) -> Retention:
-    """The topic's settings, with what a broker reports, or what Apache Kafka's segments suggest."""
-    seen = {}
+    """Returns the settings with which a topic is priced.
+
+    On broker nodes, the segment size and age are those that a broker reports. If the settings of an
+    Apache Kafka topic are unknown, they are guessed: the segment size is the average of its remote
+    segments, and the retention is the age of its oldest records, but at least the default while
+    nothing has expired.
+    """
+    overrides = {}
     logs = (partition.log for partition in topic.partitions if partition.log is not None)
     if not topic.is_apache_kafka and (log := next(logs, None)):
-        seen = {"segment.bytes": log.segment_bytes, "segment.ms": log.segment_ms}
+        overrides = {"segment.bytes": log.segment_bytes, "segment.ms": log.segment_ms}
     elif not topic.has_settings:
         has_expired = any(partition.start_offset for partition in topic.partitions)
-        least_ms = 0 if has_expired else topic.retention["retention.ms"]
-        seen = {
+        min_retention_ms = 0 if has_expired else topic.retention["retention.ms"]
+        overrides = {
             "segment.bytes": (topic.remote_bytes or 0) // (topic.remote_segments or 1)
             or topic.retention["segment.bytes"],
-            "retention.ms": max(rate.window_ms or 0, least_ms),
+            "retention.ms": max(rate.window_ms or 0, min_retention_ms),
             "local.retention.ms": ADVISED_LOCAL_MS,
         }
-    return topic.retention.changed(seen)
+    return topic.retention.changed(overrides)
 
 
 def _stored(load: _Load, kind: Kind, segment: Limit) -> tuple[float, float]:
-    """Bytes on disks and in the store. The topic's own kind is projected like the others."""
+    """Returns the bytes on disks and in the store that a load will reach as a topic of `kind`.
+
+    `segment` is the limit at which segments roll. The topic's current kind is projected like the
+    others, and not measured. A compacted topic keeps today's size.
+    """
     rate, total = load.rate, load.settings.total
     if load.settings.is_compacted:
         retained_bytes = sum(partition.retained_bytes for partition in rate.partitions)
@@ -537,7 +637,8 @@ def _stored(load: _Load, kind: Kind, segment: Limit) -> tuple[float, float]:
     return disk, projected_bytes(rate, total)
 
 
-def _assumed_storage(loads: Sequence[_Load]) -> list[str]:
+def _storage_assumptions(loads: Sequence[_Load]) -> list[str]:
+    """Returns a sentence for each assumption about how much these topics will store."""
     texts = [
         "Every cost is for a month at the write rate, once the topic has grown to its retention.ms or"
         " retention.bytes, or after one more year if that comes first."
@@ -565,11 +666,19 @@ def _listed(names: Sequence[str]) -> str:
 
 
 def _segment_puts_per_s(rate: WriteRate, segment: Limit) -> float:
-    """Segments roll by size or by age, and a copy takes the requests that docs/install/sizing.md lists."""
+    """Returns the PUTs per second that copy a topic's segments to the bucket.
+
+    Segments roll by size or by age, at the limit `segment`. docs/install/sizing.md lists the
+    requests of a copy.
+    """
     if not rate.bytes_per_s:
         return 0
-    written = sum(partition.bytes_per_s > 0 for partition in rate.partitions)
-    by_age = min(written * 1000 / segment.age_ms, rate.batches_per_s)
-    segments = max(rate.bytes_per_s / segment.size_bytes, by_age)
-    size_bytes = rate.bytes_per_s / segments
-    return segments * (3 if size_bytes <= 2 * _PART_BYTES else 5 + size_bytes / _PART_BYTES)
+    written_partitions = sum(partition.bytes_per_s > 0 for partition in rate.partitions)
+    rolls_by_age_per_s = min(written_partitions * 1000 / segment.age_ms, rate.batches_per_s)
+    segments_per_s = max(rate.bytes_per_s / segment.size_bytes, rolls_by_age_per_s)
+    size_bytes = rate.bytes_per_s / segments_per_s
+    return segments_per_s * (
+        _SMALL_COPY_PUTS
+        if size_bytes <= 2 * _PART_BYTES
+        else _MULTIPART_COPY_PUTS + size_bytes / _PART_BYTES
+    )

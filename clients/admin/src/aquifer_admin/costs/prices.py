@@ -53,10 +53,13 @@ _KEYS: Final = tuple(field.name for field in fields(Prices))
 
 
 def load_prices(path: Path | None) -> Prices:
-    """The prices in a TOML or JSON file, with defaults for those that it omits. None: the defaults.
+    """Returns the prices in a TOML or JSON file, with defaults for those that it omits.
+
+    Returns the default prices if `path` is None.
 
     Raises:
-        InvalidConfigurationError: names the file, the key or line, and the remedy.
+        InvalidConfigurationError: the file is unreadable or invalid. The message names the file,
+            the key or line, and the remedy.
     """
     if path is None:
         return DEFAULT_PRICES
@@ -72,10 +75,12 @@ def load_prices(path: Path | None) -> Prices:
 
 
 def _parse(data: bytes) -> dict[str, Any]:
+    """Parses a price file as JSON if it begins with a brace, and otherwise as TOML."""
     text = decode_edited_text(data)
     if text.lstrip().startswith("{"):
         return dict(parse_edited_json(data))
     try:
+        # TOML does not accept a no-break space as white space.
         return tomllib.loads(text.replace("\u00a0", " "))
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise ValueError(
@@ -84,6 +89,7 @@ def _parse(data: bytes) -> dict[str, Any]:
 
 
 def _prices(given: dict[str, Any]) -> Prices:
+    """Validates a file's entries and fills in the defaults, which are valid only for USD."""
     if not given:
         raise ValueError("it has no prices; `aquifer cost --print-prices` prints a table to edit")
     prices = replace(DEFAULT_PRICES, **{key: _value(key, value) for key, value in given.items()})
@@ -94,6 +100,7 @@ def _prices(given: dict[str, Any]) -> Prices:
 
 
 def _value(key: str, value: Any) -> Any:
+    """Returns the validated value of one key of a price file. Raises `ValueError` with the remedy."""
     if key not in _KEYS:
         choices = difflib.get_close_matches(key.lower(), _KEYS, n=1) or _KEYS
         raise ValueError(f"unknown key {shortened(key)!r}; use {', '.join(choices)}")
@@ -105,4 +112,4 @@ def _value(key: str, value: Any) -> Any:
         return value.strip()
     if type(value) not in (int, float) or not 0 <= value <= _HIGHEST_PRICE:
         raise ValueError(f"{key} is {shown}; use a number from 0 up, without quotes or a currency")
-    return math.fabs(value)
+    return math.fabs(value)  # converts to float, and -0.0 to 0.0

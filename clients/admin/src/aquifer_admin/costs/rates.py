@@ -1,4 +1,8 @@
-"""The write rate of a topic, or why its records do not tell one."""
+"""Derives the write rate of a topic from its records, or says why they do not give one.
+
+A partition's *growth* is what it has gained since one of its oldest records, and its *window* is
+the time since that record. A *measured* rate is instead observed over the last moments.
+"""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -68,9 +72,11 @@ class WriteRate:
 def write_rate(
     topic: TopicExtents, now_ms: int, measured: Rate | None = None
 ) -> WriteRate | NoEstimate:
-    """An empty topic has the rate 0.
+    """Returns a topic's average write rate since its oldest records, or the reason for having none.
 
-    Any other needs a partition whose records reach back far enough, or a measured rate.
+    An empty topic has the rate 0. Any other needs a partition whose records reach back far enough;
+    failing that, the `measured` rate is used. Younger partitions are averaged over the shortest
+    acceptable window.
     """
     if topic.why_segments_unknown:
         return NoEstimate.SEGMENTS_UNKNOWN
@@ -102,9 +108,10 @@ def write_rate(
 
 
 def wal_puts_per_s(brokers: Iterable[RecentTraffic]) -> float:
-    """Returns the rate of WAL uploads of all brokers in the last five minutes.
+    """Returns the WAL uploads per second of all brokers together, in the last five minutes.
 
-    A period that has not ended is left out.
+    Each broker counts its uploads in periods of equal length. Its last period has not ended, and is
+    left out.
     """
     total = 0.0
     for traffic in brokers:
@@ -112,13 +119,15 @@ def wal_puts_per_s(brokers: Iterable[RecentTraffic]) -> float:
             continue
         *ended, current = traffic.periods
         since_ms = max(traffic.since_ms, current.start_ms - _PUTS_WINDOW_MS)
-        puts = sum(one.wal_puts for one in ended if one.start_ms + traffic.period_ms > since_ms)
+        puts = sum(
+            period.wal_puts for period in ended if period.start_ms + traffic.period_ms > since_ms
+        )
         total += 1000 * puts / max(traffic.period_ms, current.start_ms - since_ms)
     return total
 
 
 def _from_measured(topic: TopicExtents, measured: Rate) -> WriteRate:
-    """Divides a topic's rate among its partitions as their records are divided."""
+    """Divides a topic's measured rate among its partitions, in proportion to their retained bytes."""
     total_bytes = sum(partition.retained_bytes for partition in topic.partitions)
     partitions, batches_per_s = [], 0.0
     for partition in topic.partitions:
@@ -136,9 +145,10 @@ def _from_measured(topic: TopicExtents, measured: Rate) -> WriteRate:
 
 
 def _needed_ms(partition: PartitionExtents) -> int:
-    """Returns the shortest window that gives a rate.
+    """Returns the shortest window that gives a partition a write rate.
 
-    Once retention deletes the oldest records, waiting does not lengthen the window.
+    That is normally an hour. It is a minute once retention has deleted the oldest known records,
+    because waiting would then not lengthen the window.
     """
-    visible = partition.disk if partition.segments is None and partition.disk else partition
-    return _SHORTEST_WINDOW_MS if visible.start_offset else RELIABLE_WINDOW_MS
+    known_extent = partition.disk if partition.segments is None and partition.disk else partition
+    return _SHORTEST_WINDOW_MS if known_extent.start_offset else RELIABLE_WINDOW_MS

@@ -30,30 +30,33 @@ class BrokerUsage:
 
 
 async def read_broker_usage(session: Session, broker: BrokerInfo, topic: str) -> BrokerUsage:
-    """The logs of one topic, or of all if it is empty. A failure is returned as `problem`."""
-    found = BrokerUsage(broker_id=broker.broker_id)
+    """Asks a broker for the sizes of its logs of `topic`, or of all topics if `topic` is empty.
+
+    If the broker cannot answer, the result has only a `problem`; nothing is raised.
+    """
+    usage = BrokerUsage(broker_id=broker.broker_id)
     if not broker.alive:
-        found.problem = "it is down; see `aquifer status`"
+        usage.problem = "it is down; see `aquifer status`"
     elif READ_REPLICA_FEATURE in broker.features:
-        found.problem = "it belongs to a read replica, which stores nothing"
+        usage.problem = "it belongs to a read replica, which stores nothing"
     elif not broker.broker_log_address:
-        found.problem = "it reports sizes only with remote.log.storage.enable=true"
+        usage.problem = "it reports sizes only with remote.log.storage.enable=true"
     else:
         client = session.broker(broker.broker_log_address)
         try:
             async with client.list_log_usage.open(topic=topic) as pages:
                 async for page in pages:
-                    found.logs |= {(log.topic_id, log.partition): log for log in page.logs}
-                    found.wal_limits = page.wal_limits if page.HasField("wal_limits") else None
+                    usage.logs |= {(log.topic_id, log.partition): log for log in page.logs}
+                    usage.wal_limits = page.wal_limits if page.HasField("wal_limits") else None
                     if page.HasField("traffic"):
-                        found.traffic = page.traffic
+                        usage.traffic = page.traffic
         except AquiferError as error:
             return BrokerUsage(broker_id=broker.broker_id, problem=error.message)
-    return found
+    return usage
 
 
 def uses_metadata_topic(snapshot: Snapshot) -> bool:
-    """Whether PostgreSQL lacks the segments of the broker nodes."""
+    """Whether the broker nodes keep their segment metadata in a topic, so that PostgreSQL lacks it."""
     in_postgresql = (TopicState.RETIRED, TopicState.EXPORTING)
     states = (topic.configs.get(STATE_CONFIG, TopicState.RETIRED) for topic in snapshot.topics)
     return any(state not in in_postgresql for state in states)

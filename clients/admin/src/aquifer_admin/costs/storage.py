@@ -10,14 +10,15 @@ HORIZON_S: Final = 365 * 86_400
 
 
 def projected_bytes(rate: WriteRate, limit: Limit, segment: Limit | None = None) -> float:
-    """Returns the size of one replica of all partitions once they have filled `limit`.
+    """Returns the size of one replica of all of a topic's partitions once they have filled `limit`.
 
-    An idle partition stays as it is, if the limit allows.
+    A partition grows for at most `HORIZON_S`. An idle partition keeps its size, as far as the limit
+    allows.
 
     Args:
-        segment: when segments roll, for a log on disk. It is deleted in whole segments, so on
-            average it holds half of one more. In the bucket, the active segment that is missing
-            makes up for that.
+        segment: the limit at which segments roll; given only for a log on disk. Such a log is
+            deleted in whole segments, so on average it holds half a segment more than `limit`. The
+            bucket needs no such addition, because it lacks the active segment.
     """
     total = 0.0
     for bytes_per_s, retained_bytes in rate.partitions:

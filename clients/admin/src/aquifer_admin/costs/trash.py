@@ -24,9 +24,10 @@ class TrashCost:
 async def read_trash_costs(
     session: Session, prices: Prices, only: Collection[str] | None = None
 ) -> list[TrashCost] | None:
-    """Prices the trash by topic name, the largest first.
+    """Returns the monthly cost of this cluster's trash for each topic name, the largest first.
 
-    Returns None if it cannot be read, which leaves the other costs valid.
+    `only` limits the names. Returns None if the trash cannot be read, so that the other costs can
+    still be shown.
     """
     try:
         trash = await read_trash(session)

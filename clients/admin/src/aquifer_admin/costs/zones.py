@@ -6,11 +6,14 @@ from collections.abc import Sequence
 def crossing_share(storage_zones: Sequence[str], *, rack: str, preferred: str, zones: int) -> float:
     """Returns the share of a broker's storage traffic that leaves its zone.
 
+    A storage replica or a broker whose zone is empty is equally likely to be in any zone.
+
     Args:
-        storage_zones: of each working replica. A replica or broker without a zone is equally likely
-            to be in any of `zones`.
-        rack: where the broker is.
-        preferred: the zone whose replicas it uses if there are any. Otherwise it uses all equally.
+        storage_zones: the zone of each working replica of the storage service.
+        rack: the broker's zone.
+        preferred: the zone whose storage replicas the broker uses, if it has any. Otherwise the
+            broker uses all replicas equally.
+        zones: the number of zones.
     """
     used = [preferred] if preferred and preferred in storage_zones else storage_zones or [""]
     return sum(zone != rack if zone and rack else 1 - 1 / zones for zone in used) / len(used)
