@@ -1,4 +1,10 @@
-"""The life cycle of a broker node."""
+"""The life cycle of a broker node.
+
+`starting` is the exit stack of the start-up. Whatever is pushed on it runs at shutdown, or after a
+failed start, in the opposite order. A *withdrawn* broker stays registered, but asks that other
+brokers serve its clients. A *unit* is several stateless brokers that run as workers of one parent
+process.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -76,12 +82,19 @@ _REGISTRATION_WAIT_S: Final = 10.0
 class BrokerNode:
     """A broker, as an async context manager: entering waits until it serves, and exiting drains it.
 
-    `stopping` is set when it must shut down, `superseded` when another process has its id, and
-    `failed_scratch` when a stateless broker has lost a log dir. Entering gives a stateless broker's
-    `config` its id and log dirs. `is_ready()` tells whether this broker is ready, whatever the rest of its unit is.
+    Entering gives a stateless broker's `config` its id and log dirs.
 
-    Shutdown order: wait until the ISRs can spare it (unless `skip_grace` is set), unregister (which moves
-    leadership), send clients away, drain connections, close logs, close the metadata link.
+    Shutdown order: wait until the ISRs can spare it (unless `skip_grace` is set), unregister (which
+    moves leadership), send clients away, drain connections, close logs, close the metadata link.
+
+    Attributes:
+        view: The broker's copy of the cluster's metadata.
+        stopping: Set when the broker must shut down.
+        superseded: Another process has registered with its id.
+        database_replaced: The metadata database is not the one that the broker has known, or has
+            lost commits. `database_problem` is the message for that.
+        failed_scratch: The log dir that a stateless broker has lost, if any.
+        is_ready: Tells whether this broker is ready, whatever the rest of its unit is.
     """
 
     def __init__(
@@ -122,6 +135,7 @@ class BrokerNode:
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> BrokerNode:
+        """Checks the configuration and starts the broker. A failed start undoes what it has done."""
         if not (self.config.log_dirs or self.config.is_stateless):
             raise missing_setting(
                 "log.dirs",
@@ -136,6 +150,7 @@ class BrokerNode:
         self._security = Security(self.config)
         async with AsyncExitStack() as starting:
             try:
+                # No deadline: `_database_replaced` makes this timeout expire to abort the start.
                 async with asyncio.timeout(None) as self._start_up:
                     with ClusterIdentity(zone=self.config.rack or "").presented():
                         await self._start(starting)
@@ -168,6 +183,9 @@ class BrokerNode:
         return self.servers[listener].port
 
     async def _start(self, starting: AsyncExitStack) -> None:
+        # Connects to the metadata service, opens the logs, starts the components, opens the
+        # listeners and registers, in that order. The callbacks that are pushed on `starting` are
+        # the steps of the shutdown, last step first.
         enter = starting.enter_async_context
         metadata, channel = await self._connect(starting)
         if self.config.is_stateless:
@@ -175,25 +193,29 @@ class BrokerNode:
         elif channel is not None:
             await report_local_logs(channel, self.config.node_id, self.config.log_dirs)
         if channel is not None:
-            check = ClockCheck(channel, self._clock, process=f"broker {self.config.node_id}")
-            await enter(check)
-            self._clock = await check.compared()
+            clock_check = ClockCheck(channel, self._clock, process=f"broker {self.config.node_id}")
+            await enter(clock_check)
+            self._clock = await clock_check.compared()
         await enter(ClusterWatch(metadata, self.view, on_replaced=self._database_replaced))
         # Retention runs while logs are being opened, so the dynamic settings must already apply.
         dynamic = DynamicConfig(self.config, self.view)
-        declare = await parts.start_declarations(starting, channel, self.config)
+        declare_log_starts = await parts.start_declarations(starting, channel, self.config)
         logs = await enter(
             parts.log_manager(
-                dynamic.current(), self.view.cluster_id or "", self._clock, declare, channel
+                dynamic.current(),
+                self.view.cluster_id or "",
+                self._clock,
+                declare_log_starts,
+                channel,
             )
         )
-        claim = BrokerIdClaim(
+        id_claim = BrokerIdClaim(
             metadata, logs, broker_id=self.config.node_id, incarnation=self._incarnation
         )
         if self.config.is_stateless:
             self._stop_on_failure_of(logs)
         else:
-            await enter(claim)
+            await enter(id_claim)
         await self._security.start(starting, metadata.access, self.view)
         base = await parts.foundation(
             starting,
@@ -221,7 +243,7 @@ class BrokerNode:
         probation = Probation(self.config.node_id, self.view, self._security, services.peers.peer)
         await self._listen(starting, services, components.peer_requests, dynamic, probation)
         starting.callback(self._start_ended.set)
-        # Before draining connections, so that none is blocked on a rebalance.
+        # At shutdown this runs before connections are drained, so that none waits for a rebalance.
         starting.callback(services.groups.close)
         broker = await self._describe(components)
         if channel is not None and (identity := ClusterIdentity.current()):
@@ -250,9 +272,9 @@ class BrokerNode:
         starting.push_async_callback(self._await_handover)
         lease = await self._register(starting, broker, probation)
         if components.tiering is not None:
-            # Before the end of the lease, which ends this broker's leadership.
+            # At shutdown this runs before the lease ends, and with it this broker's leadership.
             starting.push_async_callback(components.tiering.flush_log_starts)
-        await claim.release()
+        await id_claim.release()
         if not components.read_replica:
             await parts.start_elections(starting, base)
         await enter(services.producer_ids.loop)
@@ -271,6 +293,11 @@ class BrokerNode:
         )
 
     async def _connect(self, starting: AsyncExitStack) -> tuple[ClusterMetadata, Channel | None]:
+        """Returns the metadata service's client and channel, or the constructor's `metadata` and no channel.
+
+        The channel's witness keeps the database position in the log dirs, so that a database that
+        has lost commits is noticed.
+        """
         if self._metadata is not None:
             return self._metadata, None
         settings = client_settings(self.config.values)
@@ -287,7 +314,10 @@ class BrokerNode:
         return GrpcClusterMetadata(channel, deadline_s=deadline_s), channel
 
     async def _become_stateless(self, starting: AsyncExitStack, metadata: ClusterMetadata) -> None:
-        """Takes scratch space and an id. It waits for the end of a recovery, which may change the cluster id."""
+        """Gives `config` scratch log dirs and a newly allocated broker id.
+
+        The allocation waits for the end of a recovery, which may change the cluster id.
+        """
         scratch = ExitStack()
         starting.push_async_callback(on_disk, scratch.close)
         dirs = await on_disk(scratch.enter_context, scratch_dirs(self.config.log_dirs))
@@ -296,17 +326,24 @@ class BrokerNode:
     async def _register(
         self, starting: AsyncExitStack, broker: topology.BrokerInfo, probation: Probation
     ) -> BrokerLease:
+        """Registers the broker, and returns the lease that keeps it registered.
+
+        The probation, which compares this broker's listeners with those of the other brokers,
+        begins first. A broker that differs is thus withdrawn from its first registration on.
+        """
         lease = BrokerLease(
             self.services.metadata,
             broker,
             on_registered=self._registered,
             on_superseded=self._superseded,
         )
-        bound = [
-            topology.Endpoint(listener=each.name, host=each.host, port=self.port(each.name))
-            for each in self.config.listeners
+        bound_endpoints = [
+            topology.Endpoint(
+                listener=listener.name, host=listener.host, port=self.port(listener.name)
+            )
+            for listener in self.config.listeners
         ]
-        await probation.begin(broker, bound, lease)
+        await probation.begin(broker, bound_endpoints, lease)
         await starting.enter_async_context(lease)
         await starting.enter_async_context(probation.loop)
         return lease
@@ -314,6 +351,12 @@ class BrokerNode:
     async def _start_fitness_checks(
         self, starting: AsyncExitStack, components: Components, lease: BrokerLease
     ) -> None:
+        """Starts the loops that react when this broker cannot reach what it needs.
+
+        Through `lease`, they withdraw the broker, and announce the batch coordinators (`votes`) and
+        the brokers that it cannot reach. `Exclusion` refuses clients while the broker is cut off
+        from the metadata service.
+        """
         self._lease = lease
         components.services.replication.guard_withdrawals(lease)
         if components.withdrawal is not None:
@@ -343,7 +386,12 @@ class BrokerNode:
         return self._exclusion is not None and self._exclusion.is_active
 
     async def _await_handover(self) -> None:
-        """Controlled shutdown: serves until the new leaders are known, so that clients are sent to them."""
+        """Serves until the new leaders are known, so that clients are sent to them (controlled shutdown).
+
+        It runs after the lease has ended. If leadership does not move in time, it unregisters the
+        broker again and waits once more. A replicated partition with no other in-sync replica is
+        not waited for.
+        """
 
         def handed_over() -> bool:
             return self.view.broker_epoch < 0 or not any(
@@ -355,7 +403,7 @@ class BrokerNode:
         if await self.view.wait_until(handed_over, _HANDOVER_WAIT_S):
             return
         try:
-            # Thousands of elections can take longer than the lease waits when it ends.
+            # Thousands of elections can take longer than the lease's own unregistration waits.
             await self.services.metadata.unregister_broker(
                 self.config.node_id, self.view.broker_epoch
             )
@@ -387,8 +435,9 @@ class BrokerNode:
         self._database_replaced()
 
     def _database_replaced(self) -> None:
+        """Stops the broker at once, or aborts its start, because the metadata database was replaced."""
         if self._start_up is not None and not self.database_replaced:
-            self._start_up.reschedule(0)  # it would wait for the metadata service forever
+            self._start_up.reschedule(0)  # The start would wait for the service forever.
         self.database_replaced = True
         self.skip_grace.set()
         self.stopping.set()
@@ -418,7 +467,11 @@ class BrokerNode:
         components: Components,
         probation: Probation,
     ) -> None:
-        """Wait until this broker is in its own view, so that Metadata responses include it."""
+        """Waits until the broker is in its own view and its partitions have settled, and starts serving.
+
+        Only then do its Metadata responses include it. Last, it waits briefly for the probation to
+        decide whether the broker may take work.
+        """
 
         def visible() -> bool:
             known = self.view.brokers.get(self.config.node_id)
@@ -428,7 +481,9 @@ class BrokerNode:
             logger.warning("waiting_for_registration", broker_epoch=lease.broker_epoch)
         if components.metadata_topic is not None:
             await components.metadata_topic.create()
-            self._serve()  # tiered logs wait for lookups in a topic that this broker may lead
+            # Serve early: tiered logs settle only after lookups in the metadata topic, which this
+            # broker may lead itself.
+            self._serve()
         if components.read_replica is not None:
             await components.read_replica.follow_topics(starting)
         await components.services.partitions.wait_settled(_REGISTRATION_WAIT_S)
@@ -447,6 +502,7 @@ class BrokerNode:
         dynamic: DynamicConfig,
         probation: Probation,
     ) -> None:
+        """Opens the listeners. They hold requests back until the start has ended, and then dispatch them."""
         await starting.enter_async_context(reporting_suppressed("Kafka listeners"))
         creation = await starting.enter_async_context(TopicCreation(services))
         dispatch = Dispatcher(
@@ -456,6 +512,7 @@ class BrokerNode:
         async def dispatch_when_serving(
             frame: memoryview, client: Client
         ) -> Reply | Deferred[Reply] | None:
+            # The broker's probe of its own advertised address gets no response.
             if probation.takes(frame, client):
                 return None
             await self._start_ended.wait()
@@ -464,6 +521,7 @@ class BrokerNode:
             if self._is_excluded():
                 raise UnavailableError("this broker is cut off from the metadata service")
             if not client.is_authenticated:
+                # The authenticator answers a login's requests. It returns None to let one pass.
                 reply = await self._security.authenticator.admit(frame, client)
                 return reply or await dispatch(frame, client)
             if peer_requests.handles(frame):
@@ -475,6 +533,7 @@ class BrokerNode:
         )
 
     async def _describe(self, components: Components) -> topology.BrokerInfo:
+        """Returns this broker's registration: its endpoints, log dirs and the features that it supports."""
         logs = components.services.logs
         return topology.BrokerInfo(
             broker_id=self.config.node_id,
@@ -490,7 +549,7 @@ class BrokerNode:
                     if components.services.wal_writers
                     else ()
                 ),
-                # Its partitions have homes too.
+                # A read replica's partitions have homes, as coordinated partitions do.
                 *((READ_REPLICA_FEATURE, COORDINATED_FEATURE) if components.read_replica else ()),
                 *(
                     (ENFORCED_ACLS_FEATURE,)
@@ -511,8 +570,14 @@ class BrokerNode:
 
 
 def _waits(metadata: ClusterMetadata, services: BrokerServices, of_store: RecentWaits) -> Load:
-    """Samples the writers with each report, because on a very narrow link hardly any upload ends."""
-    of_store.note(max((each.store_wait_s for each in services.wal_writers.values()), default=0.0))
+    """Returns the median recent waits for the store and the metadata service, for this process's report.
+
+    Each call adds the WAL writers' current wait to `of_store`. Measuring only finished uploads
+    would not do, because on a very narrow link hardly any upload ends.
+    """
+    of_store.note(
+        max((writer.store_wait_s for writer in services.wal_writers.values()), default=0.0)
+    )
     return Load(
         store_wait_s=of_store.median_s(),
         metadata_wait_s=metadata.calls.waits.median_s()

@@ -31,7 +31,11 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 class BrokerIdClaim:
-    """Reserves the id on entering, and renews the claim until `release` or the end of the context."""
+    """Reserves the broker id in the metadata service until the broker registers.
+
+    Entering the context claims the id. The claim is renewed until `release` or the end of the
+    context.
+    """
 
     def __init__(
         self, metadata: ClusterMetadata, logs: LogManager, *, broker_id: int, incarnation: str
@@ -45,10 +49,13 @@ class BrokerIdClaim:
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        """Waits for the id.
+        """Waits until the id is claimed, and starts renewing the claim.
+
+        The claim names this process's locks on its log dirs, by which the service can tell that a
+        predecessor with the same dirs has ended.
 
         Raises:
-            InvalidConfigurationError: A running process has it.
+            InvalidConfigurationError: A running process has the id.
         """
         online = [path for path, _, is_online in self._logs.log_dir_states() if is_online]
         self._lock_id = await on_disk(lock_id, online)
@@ -73,28 +80,31 @@ class BrokerIdClaim:
 
 
 async def acquire_id[T](attempt: Callable[[], Awaitable[T]]) -> T:
-    """Repeats an allocation, claim or registration through outages, and until the lease of a dead process has expired.
+    """Repeats `attempt`, which allocates, claims or registers an id, until it succeeds.
+
+    It retries through outages, and while another process holds the id, because a dead process's
+    lease will expire. If that lease is renewed twice meanwhile, its holder is alive.
 
     Raises:
-        InvalidConfigurationError: The process that has the id keeps renewing it, or the
-            service refuses the request for good.
+        InvalidConfigurationError: The process that has the id keeps renewing it, or the service
+            refuses the request for good.
     """
     backoff, failures = Backoff.between(0.1, 2.0), count(1)
-    lease_ends: set[str] = set()
+    seen_lease_ends: set[str] = set()
     while True:
         try:
             return await attempt()
         except InvalidConfigurationError:
             raise
         except AquiferError as error:
-            if "limit" in error.metadata:
+            if "limit" in error.metadata:  # A limit is exceeded, which no retry would change.
                 raise InvalidConfigurationError(error.message, metadata=error.metadata) from error
-            is_held = error.reason is ErrorReason.STALE_BROKER_EPOCH
-            if is_held:
-                if not lease_ends:
+            is_held_by_other = error.reason is ErrorReason.STALE_BROKER_EPOCH
+            if is_held_by_other:
+                if not seen_lease_ends:
                     logger.info("waiting_for_node_id", reason=error.message)
-                lease_ends.add(error.metadata.get(HELD_UNTIL, ""))
-                if len(lease_ends) > _RENEWALS_AS_PROOF:
+                seen_lease_ends.add(error.metadata.get(HELD_UNTIL, ""))
+                if len(seen_lease_ends) > _RENEWALS_AS_PROOF:
                     raise InvalidConfigurationError(
                         f"{error.message} (DUPLICATE_BROKER_REGISTRATION); stop that process, or"
                         " give this one its own node.id and empty log.dirs",
@@ -108,10 +118,11 @@ async def acquire_id[T](attempt: Callable[[], Awaitable[T]]) -> T:
 
 
 def lock_id(log_dirs: Iterable[Path]) -> str:
-    """Names the lock files of log dirs within this boot of this machine. Blocks.
+    """Returns a hash that identifies the log dirs' lock files within this boot of this machine. Blocks.
 
-    Only one process can hold these locks, so the same value as a predecessor's proves that it has
-    ended. Nothing on the disk could prove that: a copy of it has the same contents.
+    Only one process can hold these locks, so a process with the same hash as its predecessor proves
+    that the predecessor has ended. Nothing on the disk could prove that, because a copy of the disk
+    has the same contents.
     """
     # Without a boot id (outside Linux), only the host name tells a cloned machine apart.
     boot_id = _BOOT_ID.read_text() if exists(_BOOT_ID) else ""

@@ -42,7 +42,10 @@ _OFFSETS_DEADLINE_S: Final = 5.0
 
 
 class GrpcClusterMetadata:
-    """Implements `cluster.ports.ClusterMetadata` with ClusterMetadataService."""
+    """Implements `cluster.ports.ClusterMetadata` with ClusterMetadataService.
+
+    Calls that Kafka clients cause wait in the queues of `calls`, which limit how many run at once.
+    """
 
     def __init__(self, channel: Channel, *, deadline_s: float = 30.0) -> None:
         self._channel = channel
@@ -74,8 +77,9 @@ class GrpcClusterMetadata:
         return answer.lease_ms
 
     async def register_broker(self, broker: topology.BrokerInfo) -> topology.Lease:
+        """Registers the broker and returns its lease. It also notes the cluster level in the response."""
         defaults = broker.topic_defaults
-        # It changes every partition of the broker.
+        # The deadline is the longer one, because registering changes every partition of the broker.
         answer = await self._metadata.register_broker.within(_LEADERSHIP_DEADLINE_S)(
             broker=broker_to_pb(broker),
             topic_defaults=None if defaults is None else pb.BrokerConfigs(configs=defaults),
@@ -104,6 +108,11 @@ class GrpcClusterMetadata:
     async def watch(
         self, from_version: int, *, on_part: Callable[[], None] | None = None
     ) -> AsyncIterator[topology.ClusterUpdate]:
+        """Streams the cluster's changes, hidden topics included, until the stream fails.
+
+        A snapshot comes first if `from_version` is 0 or too old. `on_part` is called as a large
+        change arrives, before it is complete.
+        """
         changes = self._metadata.cluster_changes(
             from_version, with_hidden=True, deadline_s=FOREVER, on_part=on_part
         )
@@ -190,6 +199,10 @@ class GrpcClusterMetadata:
         offsets: Sequence[topology.GroupOffset],
         coordination: topology.Coordination,
     ) -> None:
+        """Stores a group's offsets atomically, in a call that may be batched with other writes.
+
+        `coordination` lets the service fence a broker that no longer coordinates the group.
+        """
         request = pb.CommitOffsetsRequest(
             group_id=group_id,
             offsets=map(group_offset_to_pb, offsets),
@@ -216,12 +229,15 @@ class GrpcClusterMetadata:
         partitions: Sequence[tuple[str, int]] | None,
         coordination: topology.Coordination,
     ) -> None:
+        """Deletes a group's offsets in `partitions`, or all of them if that is None or empty."""
+        # Without partitions, `pages` yields one empty page, which stands for the whole group.
         for page in pages(client.partitions_to_pb(partitions or ())):
             await self._changes.delete_offsets.within(_OFFSETS_DEADLINE_S)(
                 group_id=group_id, partitions=page, coordinator=coordination_to_pb(coordination)
             )
 
     async def due_offsets(self, expiry_time_ms: int, retention_ms: int) -> list[DueOffsets]:
+        """Lists the offsets of all groups that `expire_offsets` could change, reading every page."""
         found: list[pb.DueOffsets] = await read_pages(
             lambda last: self._metadata.list_due_offsets.within(_SCAN_DEADLINE_S)(
                 expiry_time_ms=expiry_time_ms,
@@ -236,6 +252,7 @@ class GrpcClusterMetadata:
     async def expire_offsets(
         self, group_id: str, expiry: OffsetExpiry, coordination: topology.Coordination
     ) -> int:
+        """Expires a group's offsets, one page of topics at a time, and returns how many were deleted."""
         deleted = 0
         for topics in pages(expiry.topics):
             answer = await self._metadata.expire_offsets.within(_SCAN_DEADLINE_S)(

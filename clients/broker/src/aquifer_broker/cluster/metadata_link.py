@@ -60,23 +60,25 @@ class ClusterWatch:
         await self._running.aclose()
 
     async def _follow(self) -> None:
-        """Follows one stream for a while; the next run resumes from there. After a failure, the
-        first message ends the run, so that the loop reports its recovery promptly.
+        """Applies the updates of one stream to the view for `_ROUND_S`. The next run resumes from there.
+
+        It fails if the stream is silent for `_SILENCE_S`. After a failed run, the first update ends
+        this one, so that the loop reports its recovery promptly.
         """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + _ROUND_S
-        silence = asyncio.timeout(_SILENCE_S)
+        silence_timeout = asyncio.timeout(_SILENCE_S)
 
-        def heard() -> None:
+        def postpone_timeout() -> None:
             # A reschedule for each topic of a snapshot would fill the loop with timers.
-            is_due = (silence.when() or 0) < loop.time() + _SILENCE_S - _HEARD_PRECISION_S
-            if is_due and not silence.expired():
-                silence.reschedule(loop.time() + _SILENCE_S)
+            is_due = (silence_timeout.when() or 0) < loop.time() + _SILENCE_S - _HEARD_PRECISION_S
+            if is_due and not silence_timeout.expired():
+                silence_timeout.reschedule(loop.time() + _SILENCE_S)
 
-        # Every implementation is an async generator, which has to be closed in time.
         from_version = 0 if self._needs_snapshot else self._view.version
-        stream = cast(Any, self._metadata.watch(from_version, on_part=heard))
-        async with aclosing(stream), silence:
+        # The cast is safe: every `watch` is an async generator, which has to be closed promptly.
+        stream = cast(Any, self._metadata.watch(from_version, on_part=postpone_timeout))
+        async with aclosing(stream), silence_timeout:
             async for update in stream:
                 if is_from_replaced_database(update, self._view):
                     self._on_replaced()
@@ -88,7 +90,7 @@ class ClusterWatch:
                 self._needs_snapshot &= not update.is_snapshot
                 if loop.time() >= ends_s or self.loop.failures_in_a_row:
                     return
-                heard()
+                postpone_timeout()
 
 
 class BrokerLease:
@@ -127,10 +129,10 @@ class BrokerLease:
         self._on_superseded = on_superseded
         self._lease: Lease | None = None
         self._is_lost = False
-        self._causes: set[str] = set()
+        self._withdrawal_causes: set[str] = set()
         self._may_be_withdrawn = False
         self.may_withdraw: Callable[[], bool] = lambda: True
-        self._announced: tuple[str, ...] | None = None
+        self._confirmed_features: tuple[str, ...] | None = None
         self._loop: SupervisedLoop | None = None
         self._running = AsyncExitStack()
 
@@ -161,22 +163,27 @@ class BrokerLease:
         return self._loop.seconds_since_success() > share * self._lease.lease_ms / 1000
 
     def set_withdrawn(self, is_withdrawn: bool, cause: str = "dependency") -> None:
-        """Announces that this broker has withdrawn, or that it returns once no cause is left."""
-        (self._causes.add if is_withdrawn else self._causes.discard)(cause)
+        """Adds or removes a `cause` for withdrawing. The broker returns once no cause is left."""
+        (self._withdrawal_causes.add if is_withdrawn else self._withdrawal_causes.discard)(cause)
         self.review_withdrawal()
 
     def review_withdrawal(self) -> None:
         """Announces a return, or a wanted withdrawal if `may_withdraw` allows it now."""
-        is_withdrawn = self._causes and (self._broker.is_withdrawn or self.may_withdraw())
+        is_withdrawn = self._withdrawal_causes and (
+            self._broker.is_withdrawn or self.may_withdraw()
+        )
         self.announce(WITHDRAWN_FEATURE, [""] if is_withdrawn else [])
 
     @property
     def is_withdrawing(self) -> bool:
         """Whether a withdrawal is wanted, or the metadata service has yet to confirm the return."""
-        return bool(self._causes) or self._may_be_withdrawn
+        return bool(self._withdrawal_causes) or self._may_be_withdrawn
 
     def announce(self, prefix: str, values: Iterable[str]) -> None:
-        """Replaces this broker's `feature_values`. The registration keeps its epoch."""
+        """Replaces the values of the registration's features that start with `prefix`.
+
+        The renewal loop sends the change. The registration keeps its epoch.
+        """
         if (wanted := sorted(values)) != self._broker.feature_values(prefix):
             self._broker = self._broker.with_feature_values(prefix, wanted)
             if self._loop is not None:
@@ -195,13 +202,21 @@ class BrokerLease:
             logger.warning("not_unregistered", error=str(error) or "timed out")
 
     async def _register(self) -> Lease:
-        # A request without a response may have taken effect.
-        broker, self._announced = self._broker, None
+        """Sends the registration with the current features, and returns the lease.
+
+        `on_registered` is called unless this only updates a lease that is still held.
+        """
+        # A request without a response may have taken effect. So until the response, the features
+        # that the service has are unknown, and a withdrawal counts as possibly in force.
+        broker, self._confirmed_features = self._broker, None
         self._may_be_withdrawn |= broker.is_withdrawn
         lease = await self._metadata.register_broker(broker)
         self._may_be_withdrawn = broker.is_withdrawn
-        self._announced = broker.features
-        if not self._is_lost and self._lease and lease.broker_epoch == self._lease.broker_epoch:
+        self._confirmed_features = broker.features
+        is_same_registration = (
+            not self._is_lost and self._lease and lease.broker_epoch == self._lease.broker_epoch
+        )
+        if is_same_registration:
             return lease
         self._broker = replace(self._broker, broker_epoch=lease.broker_epoch)
         self._on_registered(lease.broker_epoch)
@@ -209,27 +224,29 @@ class BrokerLease:
         return lease
 
     async def _renew(self) -> None:
+        """Sends a heartbeat, and registers again if the lease is lost or the features have changed."""
         assert self._lease is not None
         try:
-            if not self._is_lost and await self._is_renewed(self._lease):
-                if self._announced != self._broker.features:
+            if not self._is_lost and await self._try_heartbeat(self._lease):
+                if self._confirmed_features != self._broker.features:
                     self._lease = await self._register()
                 return
-            # An unanswered registration may have succeeded, and the previous epoch would then look
-            # superseded.
+            # No heartbeat is sent until a registration is answered. An unanswered one may have
+            # succeeded, and a heartbeat with the previous epoch would then look superseded.
             self._is_lost = True
             self._lease = await self._register()
             self._is_lost = False
             # The elections of a slow registration may have used up much of the new lease.
-            await self._is_renewed(self._lease)
+            await self._try_heartbeat(self._lease)
         except PreconditionError as error:
-            # A process that has only claimed the id may yet end without registering.
+            # With HELD_UNTIL, the other process has only claimed the id, and may yet end without
+            # registering.
             if error.reason is ErrorReason.STALE_BROKER_EPOCH and HELD_UNTIL not in error.metadata:
                 logger.critical("broker_superseded", error=str(error))
                 self._on_superseded()
             raise
 
-    async def _is_renewed(self, lease: Lease) -> bool:
+    async def _try_heartbeat(self, lease: Lease) -> bool:
         try:
             await self._metadata.heartbeat(self._broker.broker_id, lease.broker_epoch)
         except RemoteResourceNotFoundError:

@@ -19,15 +19,26 @@ _CONNECT_S: Final = 1.0
 async def end_predecessors(
     own: BrokerInfo, view: ClusterView, metadata: ClusterMetadata, *, peer_listener: str
 ) -> None:
-    """Unregisters such brokers. Call it before registering, so that clients never see two brokers at one address.
+    """Unregisters the stateless brokers that are still registered at this broker's client addresses.
 
-    If that fails, the lease expires. If the other broker is running after all, it registers again.
+    Call it before registering, so that clients never see two brokers at one address. A broker is
+    left alone if it has another inter-broker address (`peer_listener`) that still accepts
+    connections.
+
+    If unregistering fails, the other broker's lease expires. If that broker is running after all,
+    it registers again.
     """
     for other in view.live_brokers():
-        theirs = other.endpoint(peer_listener)
-        if not other.is_stateless or set(other.endpoints) - {theirs} - set(own.endpoints):
+        its_peer_endpoint = other.endpoint(peer_listener)
+        if not other.is_stateless or set(other.endpoints) - {its_peer_endpoint} - set(
+            own.endpoints
+        ):
             continue
-        if theirs is not None and theirs not in own.endpoints and await _is_open(theirs):
+        if (
+            its_peer_endpoint is not None
+            and its_peer_endpoint not in own.endpoints
+            and await _is_open(its_peer_endpoint)
+        ):
             logger.warning(
                 "address_shared",
                 broker_id=other.broker_id,

@@ -1,4 +1,8 @@
-"""The broker's part in recovery from a lost or outdated database."""
+"""The broker's part in recovery from a lost or outdated database.
+
+A *stray* is a log directory that was set aside. A recovery may *adopt* it, so that its partition
+continues from that log.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -38,8 +42,12 @@ _LOGS_PER_PART: Final = 5_000
 async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence[Path]) -> None:
     """Reports the logs on disk and, during a recovery, waits until every broker has done so.
 
+    At its first start after a recovery, the broker puts the adopted strays back, and marks every
+    log for a comparison with its remote segments.
+
     Raises:
-        InvalidConfigurationError: The logs belong to another cluster or are newer than the database.
+        InvalidConfigurationError: The logs belong to another cluster or are newer than the
+            database.
     """
     inventory = await on_disk(take_inventory, log_dirs)
     request = pb.ReportLocalLogsRequest(
@@ -72,6 +80,7 @@ async def report_local_logs(channel: Channel, broker_id: int, log_dirs: Sequence
 
 
 async def _send(channel: Channel, request: pb.ReportLocalLogsRequest) -> pb.ReportLocalLogsResponse:
+    """Sends the report in one message, or as a stream of parts if it is too large for one."""
     metadata = MetadataServiceClient(channel)
     if request.ByteSize() <= _MESSAGE_BYTES:
         return await metadata.report_local_logs.send(request)
@@ -92,9 +101,10 @@ async def _send(channel: Channel, request: pb.ReportLocalLogsRequest) -> pb.Repo
 def is_from_replaced_database(update: ClusterUpdate, view: ClusterView) -> bool:
     """Whether an update comes from a new, rolled back or rebuilt database.
 
-    Applying it would delete the topics it lacks.
+    Applying such an update would delete the topics that it lacks.
     """
     if not update.is_snapshot or view.version <= 0:
         return False
+    # A rollback lowers the version, and a restore raises it by at least the gap.
     continues = 0 <= update.version - view.version < RESTORE_VERSION_GAP
     return not continues or update.cluster_id != view.cluster_id

@@ -36,6 +36,11 @@ class Rejoining:
         return self._is_complete
 
     def _update(self) -> None:
+        """Drops from `_missing` the partitions whose ISR this broker has joined, and sets `_is_complete`.
+
+        A new registration first refills `_missing`. An ISR that cannot be joined now is not waited
+        for.
+        """
         view = self._view
         is_new_registration = view.broker_epoch != self._broker_epoch
         if is_new_registration:
@@ -46,19 +51,19 @@ class Rejoining:
                 if self._is_missing_from(info) and kind_of(topic.configs).is_replicated
             ]
         missing = {
-            (topic_id, number): info
-            for topic_id, number in self._missing
+            (topic_id, partition): info
+            for topic_id, partition in self._missing
             if (topic := view.hosted_topic(topic_id))
-            and (info := topic.partition(number))
+            and (info := topic.partition(partition))
             and self._is_missing_from(info)
         }
         self._missing = list(missing)
-        awaited = sum(map(self._can_join, missing.values()))
-        if awaited and (is_new_registration or self._is_complete):
-            logger.info("broker_catching_up", partitions=awaited)
-        elif not awaited and not self._is_complete:
+        joinable_count = sum(map(self._can_join, missing.values()))
+        if joinable_count and (is_new_registration or self._is_complete):
+            logger.info("broker_catching_up", partitions=joinable_count)
+        elif not joinable_count and not self._is_complete:
             logger.info("broker_in_sync", unavailable_partitions=len(missing))
-        self._is_complete = not awaited
+        self._is_complete = not joinable_count
 
     def _is_missing_from(self, info: PartitionInfo) -> bool:
         """Whether this broker is a replica outside the ISR. One that a reassignment is adding does not count yet."""
@@ -66,8 +71,10 @@ class Rejoining:
         return node_id in info.replicas and node_id not in (*info.isr, *info.adding_replicas)
 
     def _can_join(self, info: PartitionInfo) -> bool:
-        """Whether this broker can join the ISR without waiting for an absent broker, a new disk, or
-        a recovering leader, which may need the store.
+        """Whether this broker can join the partition's ISR by itself.
+
+        It cannot if it would have to wait for an absent broker, for a new disk, or for a recovering
+        leader, which may need the store.
         """
         if self._node_id in info.offline_replicas or info.leader_recovering:
             return False

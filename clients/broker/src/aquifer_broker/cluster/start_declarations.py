@@ -1,4 +1,8 @@
-"""Tells the metadata service which records this broker is about to delete on purpose."""
+"""Tells the metadata service which records this broker is about to delete on purpose.
+
+A *declaration* names a log and the start offset to which it is about to rise. The audit would
+otherwise take the deleted records for lost.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -26,12 +30,12 @@ _UNTIERED: Final = "untiered"
 
 
 class StartDeclarations:
-    """Declares log starts, many in one call. The owner enters `loop`.
+    """Sends declarations, many in one call. The owner enters `loop`.
 
-    An outage of the metadata service must not fill the disks, so callers then go on, and the
-    declaration follows later. Until then it is kept in a file in `directory`, so that it outlives a
-    restart. Tiering can be switched meanwhile, so a log's tiered and untiered deletions are kept
-    apart.
+    An outage of the metadata service must not fill the disks, so callers then go on deleting, and
+    the declaration follows later. Until then it is kept in a file in `directory`, so that it
+    outlives a restart. Tiering can be switched on or off meanwhile, so a log's tiered and untiered
+    deletions are kept apart.
     """
 
     def __init__(
@@ -41,41 +45,52 @@ class StartDeclarations:
         self._wait_s = wait_s
         self._path = directory / _FILE if directory else None
         self._pending = _read(self._path) if self._path else {}
-        self._next_round = asyncio.Event()
-        self._is_behind = False
+        self._next_delivery_ended = asyncio.Event()
+        self._is_service_unavailable = False
         self.loop = SupervisedLoop(
             "log start declarations", self._deliver, interval_s=60.0, backoff_max_s=1.0
         )
 
     async def declare(self, starts: Sequence[Declaration]) -> None:
-        """Returns when the log starts are recorded, or the metadata service is found to be unavailable."""
+        """Queues declarations, and waits until they are recorded or the service turns out to be unavailable.
+
+        It does not wait if the service is already known to be unavailable. Those that are still
+        pending are appended to the file.
+        """
         if not starts:
             return
         for start in starts:
             _add(self._pending, start)
         self.loop.wake()
-        if not self._is_behind:
-            ended = self._next_round
+        if not self._is_service_unavailable:
+            ended = self._next_delivery_ended
             with suppress(TimeoutError):
                 await asyncio.wait_for(ended.wait(), self._wait_s)
-            self._is_behind |= not ended.is_set()
-        if self._path and (left := [start for start in starts if _key(start) in self._pending]):
-            await asyncio.to_thread(_append, self._path, left)
+            self._is_service_unavailable |= not ended.is_set()
+        if self._path and (
+            undelivered := [start for start in starts if _key(start) in self._pending]
+        ):
+            await asyncio.to_thread(_append, self._path, undelivered)
 
     async def _deliver(self) -> None:
-        ended, self._next_round = self._next_round, asyncio.Event()
+        """Sends all pending declarations, and then wakes the callers of `declare`, even after a failure.
+
+        The file is deleted once nothing is pending.
+        """
+        ended, self._next_delivery_ended = self._next_delivery_ended, asyncio.Event()
         try:
             waiting = iter(list(self._pending.values()))
-            while some := list(islice(waiting, BOUNDS_PER_MESSAGE)):
-                await self._send(some)
-                for start in some:
+            while batch := list(islice(waiting, BOUNDS_PER_MESSAGE)):
+                await self._send(batch)
+                for start in batch:
+                    # A higher start may have been declared during the call.
                     if self._pending[_key(start)] == start:
                         del self._pending[_key(start)]
         except Exception:
-            self._is_behind = True
+            self._is_service_unavailable = True
             raise
         else:
-            self._is_behind = False
+            self._is_service_unavailable = False
             if self._path and not self._pending:
                 with suppress(OSError):
                     self._path.unlink()
@@ -106,10 +121,10 @@ def _append(path: Path, starts: Sequence[Declaration]) -> None:
 
 
 def _read(path: Path) -> _Pending:
-    """Reads the saved declarations.
+    """Reads the saved declarations, and skips what cannot be read.
 
-    What cannot be read costs a false finding of the audit, and can give a final deletion a grace
-    period.
+    A lost declaration causes a false finding of the audit, and can give a grace period to a
+    deletion that should be final.
     """
     starts: _Pending = {}
     with suppress(OSError):

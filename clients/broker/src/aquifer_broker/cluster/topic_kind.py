@@ -1,6 +1,11 @@
 """The kinds of topic, and all that the broker does differently for them.
 
-Other modules do not test for a kind. They call its members, or look up their own part by its `sequencer`.
+Other modules do not test for a kind. They call its members, or look up their own part by its
+`sequencer`.
+
+A partition's *placement* is the leader and replicas that Metadata shows a client, which for a
+diskless topic depends on the client's zone. A coordinated partition's *home* is its leader in the
+cluster's metadata. Its *zone broker* is the one broker that serves it in a given zone.
 """
 
 import time
@@ -77,11 +82,12 @@ class BrokerChange:
 
 
 class _Spares:
-    """The serving brokers that fill up the replicas shown for a coordinated topic.
+    """The brokers that pad the list of replicas which clients are shown for a coordinated topic.
 
     Attributes:
-        count: The declared replication factor, or else the topic's own `min.insync.replicas`, which tools
-            compare with the replicas. It is at least 1, and otherwise at most the number of brokers.
+        count: How many replicas to show: the declared replication factor, or else the topic's own
+            `min.insync.replicas`, which tools compare with the replicas. It is at least 1, and
+            otherwise at most the number of serving brokers.
     """
 
     def __init__(self, brokers: Mapping[int, BrokerInfo], configs: Mapping[str, str]) -> None:
@@ -92,7 +98,7 @@ class _Spares:
         self.count = max(1, min(wanted, len(self._ring)))
 
     def of(self, home: int) -> list[int]:
-        """The brokers from a home on, in a ring of ids.
+        """Returns the next `count` serving brokers in the order of their ids, starting at `home` and wrapping.
 
         A broker that comes or goes thus affects only the few homes before it.
         """
@@ -152,9 +158,7 @@ class TopicKind:
     def is_placed_anew(
         self, change: BrokerChange, topic: TopicInfo
     ) -> Callable[[PartitionInfo], bool]:
-        """Tells the partitions that clients may be shown differently after a change of brokers,
-        though their state is the same.
-        """
+        """Returns a test of whether `change` may alter the `placement` of a partition whose state is the same."""
         return lambda info: info.leader in change.ids or not change.ids.isdisjoint(info.replicas)
 
     def replication_factor(self, topic: TopicInfo) -> int | None:
@@ -188,7 +192,10 @@ class _LeaderBased(TopicKind):
     def placement(
         self, view: ClusterView, topic: TopicInfo, listener: str = "", client_id: str | None = None
     ) -> Placement:
-        """An in-sync replica in the client's zone stands in for a leader that is available."""
+        """Shows a client with a zone an in-sync replica in that zone as the leader, if there is one.
+
+        A partition whose real leader is unavailable is shown as it is.
+        """
         if (rack := client_rack(view, client_id)) is None:
             return super().placement(view, topic)
         brokers = view.brokers
@@ -229,7 +236,13 @@ class _Coordinated(TopicKind):
     def has_moved(
         self, view: ClusterView, call: Call, topic: TopicInfo, info: PartitionInfo, node_id: int
     ) -> bool:
-        """This broker could take the batch, but then the producer would not notice a new broker for minutes."""
+        """Whether to refuse a batch because Metadata has stopped sending its producer to this broker.
+
+        This broker could take the batch, but then the producer would not notice a new broker for
+        minutes. The connection remembers each partition's route, which is chosen again when the
+        leader epoch changes. If the route has left this broker, batches are refused for
+        `_REFUSAL_S`.
+        """
         routes, key = call.client.routes, (topic.topic_id.raw, info.partition)
         route = routes.get(key)
         if route is None or route.leader_epoch != info.leader_epoch:
@@ -242,28 +255,31 @@ class _Coordinated(TopicKind):
     def placement(
         self, view: ClusterView, topic: TopicInfo, listener: str = "", client_id: str | None = None
     ) -> Placement:
-        """The leader is a broker in the client's zone, or else the home.
+        """Shows the zone broker of the client's zone as each partition's leader, or else the home.
 
-        Metadata does not carry `client.rack`, and Java's consumer follows a preferred read replica only if
-        it is listed. So a client without a zone gets every zone's broker as a replica, as far as a declared
-        replication factor allows. Further brokers make up that factor, because tools act on a difference.
+        Metadata requests do not carry `client.rack`, and Java's consumer follows a preferred read
+        replica only if it is listed. So a client without a zone gets every zone's broker as a
+        replica, as far as a declared replication factor allows. Spare brokers pad the replicas up
+        to that factor, because tools act on a difference.
         """
-        zones = tail_brokers(view, listener)
-        nearby = zones.get(client_rack(view, client_id) or "")
+        brokers_by_zone = tail_brokers(view, listener)
+        in_client_zone = brokers_by_zone.get(client_rack(view, client_id) or "")
         spares, factor = _Spares(view.brokers, topic.configs), declared_factor(topic.configs)
 
         def place(info: PartitionInfo) -> PartitionInfo:
-            if info.leader == NO_LEADER or (not zones and spares.count <= 1):
+            if info.leader == NO_LEADER or (not brokers_by_zone and spares.count <= 1):
                 return info
-            spare = spares.of(info.leader)
-            if nearby:
-                leader = zone_broker(topic.name, info, nearby)
+            padding = spares.of(info.leader)
+            if in_client_zone:
+                leader = zone_broker(topic.name, info, in_client_zone)
                 info, listed = replace(info, leader=leader, offline_replicas=()), [leader]
             else:
-                others = (zone_broker(topic.name, info, ids) for ids in zones.values())
-                listed = [*dict.fromkeys((info.leader, *sorted(others)))]
+                zone_brokers = (
+                    zone_broker(topic.name, info, ids) for ids in brokers_by_zone.values()
+                )
+                listed = [*dict.fromkeys((info.leader, *sorted(zone_brokers)))]
             count = spares.count if factor else max(len(listed), spares.count)
-            replicas = (*dict.fromkeys((*listed, *spare)),)[:count]
+            replicas = (*dict.fromkeys((*listed, *padding)),)[:count]
             return replace(info, replicas=replicas, isr=replicas)
 
         return place
@@ -271,16 +287,24 @@ class _Coordinated(TopicKind):
     def is_placed_anew(
         self, change: BrokerChange, topic: TopicInfo
     ) -> Callable[[PartitionInfo], bool]:
-        old, new = (_Spares(brokers, topic.configs) for brokers in (change.before, change.after))
-        if change.has_other_zones or old.count != new.count:
+        """Returns a test of whether a change of brokers may alter what clients are shown of a partition.
+
+        All partitions are affected if the set of zones or the number of shown replicas changes.
+        Otherwise a partition is affected if one of its own brokers, its spare brokers or its zone
+        brokers has changed.
+        """
+        old_spares, new_spares = (
+            _Spares(brokers, topic.configs) for brokers in (change.before, change.after)
+        )
+        if change.has_other_zones or old_spares.count != new_spares.count:
             return lambda _: True
         has_changed_broker = super().is_placed_anew(change, topic)
         return lambda info: (
             has_changed_broker(info)
-            or (new.count > 1 and old.of(info.leader) != new.of(info.leader))
+            or (new_spares.count > 1 and old_spares.of(info.leader) != new_spares.of(info.leader))
             or any(
-                changed.moves(topic.name, info.partition, info.leader)
-                for changed in change.zones.values()
+                zone_change.moves(topic.name, info.partition, info.leader)
+                for zone_change in change.zones.values()
             )
         )
 
@@ -341,9 +365,9 @@ def has_coordinated_topics(view: ClusterView) -> bool:
 
 
 def shard_of(view: ClusterView, partition: TopicIdPartition) -> int:
-    """The shard of a coordinated partition.
+    """Returns the shard of a coordinated partition, or the first shard if the partition is deleted.
 
-    The first stands in for that of a deleted one, and knows no other shard's logs.
+    The first shard knows no other shard's logs.
     """
     topic = view.hosted_topic(partition.topic_id)
     info = topic and topic.partition(partition.partition)

@@ -1,5 +1,8 @@
-"""A topic: its traffic and settings, a bar for each partition, and the groups, explanations and
-segments of one of them.
+"""A topic's page: its traffic and settings, a bar for each partition, and the selected partition's details.
+
+The details are its groups, its segments and the explanations of `aquifer why`. A query returns a
+`Reading`, which has a `value`, an `error`, or neither while it is pending. A query that does not
+apply to the topic is replaced by `_not_asked`, and gives None.
 """
 
 import asyncio
@@ -32,23 +35,28 @@ _SEGMENTS_PER_PAGE: Final = 15
 
 @routes.get("/topics/{name}")
 async def _topic(request: web.Request) -> web.Response:
+    """Renders the page of the topic with the URL's name and, if given, its id.
+
+    The topic comes from `usage`, the cached reading of all topics. A topic that is newer than that
+    reading is read separately, and has no cost or traffic yet.
+    """
     queries, name = request.app[SITE].queries, request.match_info["name"]
     if replica := await queries.read_replica():
         return await replica_page(request, replica)
     wanted_id = request.query.get("id")
     usage = await queries.usage()
     source: Reading[Any] = usage
-    named = (
+    same_name = (
         [topic for topic in usage.value.extents.topics if topic.name == name] if usage.value else []
     )
-    if usage.value and not any(wanted_id in (None, topic.topic_id) for topic in named):
+    if usage.value and not any(wanted_id in (None, topic.topic_id) for topic in same_name):
         source = await queries.topics_named(name)
-        named = list(source.value.topics) if source.value else []
+        same_name = list(source.value.topics) if source.value else []
     if source.error is not None:
         raise source.error
     if source.value is None:
         return await render_with_outage(request, "waiting.html", title=name, source=source)
-    topic = _choose(named, wanted_id)
+    topic = _choose_topic(same_name, wanted_id)
     costs = usage.value.costs if usage.value else None
     cost = costs and next((costed for costed in costs.topics if costed.extents is topic), None)
     traffic = current_traffic(usage)
@@ -63,15 +71,19 @@ async def _topic(request: web.Request) -> web.Response:
         is_measuring=is_measuring,
         notices=costs.notices if costs else (),
         topic=topic,
-        namesakes=[namesake for namesake in named if namesake is not topic],
+        namesakes=[namesake for namesake in same_name if namesake is not topic],
         cost=cost,
         currency=costs and costs.prices.currency,
         **await _partitions(request, queries, topic),
     )
 
 
-def _choose(named: Sequence[TopicExtents], topic_id: str | None) -> TopicExtents:
-    """Clusters that share the services may share a name; that of the broker nodes comes first."""
+def _choose_topic(named: Sequence[TopicExtents], topic_id: str | None) -> TopicExtents:
+    """Returns the topic with `topic_id` among topics of one name.
+
+    Clusters that share the services may share a name. Without an id, the broker nodes' topic is
+    preferred.
+    """
     for topic in sorted(named, key=lambda topic: topic.is_apache_kafka):
         if topic_id in (None, topic.topic_id):
             return topic
@@ -83,14 +95,18 @@ def _choose(named: Sequence[TopicExtents], topic_id: str | None) -> TopicExtents
 async def _partitions(
     request: web.Request, queries: Queries, topic: TopicExtents
 ) -> dict[str, Any]:
-    index = _index_of(topic.partitions, _number(request, "partition"))
-    page = page_of(request, topic.partitions, _BARS_PER_PAGE, showing=index or 0)
-    selected = page.rows[0] if index is None else topic.partitions[index]
-    number, offset = selected.partition, _number(request, "offset")
+    """Returns the template's values for one page of partitions, the selected partition and the whole topic.
+
+    The selected partition is the one that the URL names, or else the first on the page.
+    """
+    requested_index = _index_of(topic.partitions, _query_number(request, "partition"))
+    page = page_of(request, topic.partitions, _BARS_PER_PAGE, showing=requested_index or 0)
+    selected = page.rows[0] if requested_index is None else topic.partitions[requested_index]
+    number, offset = selected.partition, _query_number(request, "offset")
     segment_id = KafkaUuid.parse(text) if (text := request.query.get("segment")) else None
     where = TopicIdPartition(KafkaUuid.parse(topic.topic_id), topic.name, number)
     cluster, info = topic.cluster, topic.layout
-    state, positions, why, segments, history = await asyncio.gather(
+    topic_values, positions, why, segments, history = await asyncio.gather(
         _state(queries, topic),
         queries.positions(cluster, info)
         if cluster and info and topic.has_settings
@@ -101,49 +117,54 @@ async def _partitions(
         if segment_id and not topic.why_segments_unknown
         else _not_asked(),
     )
-    outage = state["outage"]
+    outage = topic_values["outage"]
     if why and why.value:
         # Whether an offset can be read is not claimed before the services' state is known.
         rows = shown_explanations(why.value, topic.kind, has_outage=bool(outage.value))
         why = Reading(is_pending=True) if outage.is_missing else replace(why, value=rows)
-    by_partition = defaultdict(list)
+    positions_by_partition = defaultdict(list)
     if positions and positions.value:
         for position in positions.value.offsets:
-            by_partition[position.partition].append(position)
-    listed = page_of(
+            positions_by_partition[position.partition].append(position)
+    # Reversed, so that the newest segments come first.
+    segment_page = page_of(
         request, ((segments and segments.value) or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page"
     )
 
     return {
-        **state,
+        **topic_values,
         "page": page,
-        "bars": [bar_of(row, by_partition[row.partition]) for row in page.rows],
-        "selected": bar_of(selected, by_partition[number]),
+        "bars": [bar_of(row, positions_by_partition[row.partition]) for row in page.rows],
+        "selected": bar_of(selected, positions_by_partition[number]),
         "replicas": info.partition(number) if info else None,
         "positions": positions,
         "why": why,
         "segments": segments,
-        "segment_page": listed,
-        "segment_rows": list(map(documents.segment, listed.rows)),
+        "segment_page": segment_page,
+        "segment_rows": list(map(documents.segment, segment_page.rows)),
         "history": history,
     }
 
 
 async def _state(queries: Queries, topic: TopicExtents) -> dict[str, Any]:
     """Reads what concerns the whole topic: its settings, its conversion, and what is down."""
-    cluster, info = topic.cluster, topic.layout
-    settings, conversion, outage, of_coordinators = await asyncio.gather(
-        queries.settings(cluster, info)
-        if cluster and info and topic.has_settings
+    cluster, topic_info = topic.cluster, topic.layout
+    settings, conversion, outage, coordinator_errors = await asyncio.gather(
+        queries.settings(cluster, topic_info)
+        if cluster and topic_info and topic.has_settings
         else _not_asked(),
-        queries.conversion(info) if info and conversion_of(info.configs) else _not_asked(),
+        queries.conversion(topic_info)
+        if topic_info and conversion_of(topic_info.configs)
+        else _not_asked(),
         queries.outage(),
-        queries.coordinator_outage(cluster, {partition.shard for partition in info.partitions})
-        if cluster and info and topic.kind is Kind.COORDINATED
+        queries.coordinator_outage(
+            cluster, {partition.shard for partition in topic_info.partitions}
+        )
+        if cluster and topic_info and topic.kind is Kind.COORDINATED
         else _not_asked(),
     )
-    if of_coordinators:
-        outage = replace(outage, value=[*(outage.value or ()), *of_coordinators])
+    if coordinator_errors:
+        outage = replace(outage, value=[*(outage.value or ()), *coordinator_errors])
     return {"configs": settings, "conversion": conversion, "outage": outage}
 
 
@@ -155,12 +176,13 @@ async def _not_asked() -> None:
     return None
 
 
-def _number(request: web.Request, name: str) -> int | None:
+def _query_number(request: web.Request, name: str) -> int | None:
     text = request.query.get(name, "").strip()
     return whole_number(text, name) if text else None
 
 
 def _index_of(partitions: Sequence[PartitionExtents], number: int | None) -> int | None:
+    """Returns the index of partition `number` in `partitions`, or None if no number was asked for."""
     if number is None:
         return None
     for index, partition in enumerate(partitions):
