@@ -49,7 +49,6 @@ class Turns:
     answered_s: float = -inf
     _started_s: float = -inf
     _previous_turn_requests: int = 0
-
     _turn_requests: int = 0
     _newest_ms: float = -inf
     _new_from_ms: float = -inf

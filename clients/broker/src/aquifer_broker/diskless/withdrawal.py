@@ -1,4 +1,8 @@
-"""Withdraws a broker while it lacks something that other brokers have."""
+"""Withdraws a broker while it cannot use a dependency that other brokers can use.
+
+A *withdrawn* broker keeps running, but other brokers take over its work. A *probe* tests a
+dependency once. A *witness* is another broker that is asked to probe the same dependency.
+"""
 
 import asyncio
 import random
@@ -37,7 +41,7 @@ class Dependency:
 
     Attributes:
         is_troubled: Whether the broker's own traffic suggests a probe. A healthy broker makes none.
-        probe: Raises `AquiferError` unless it works here.
+        probe: Raises `AquiferError` unless the dependency works on this broker.
     """
 
     is_troubled: Callable[[], bool]
@@ -45,15 +49,18 @@ class Dependency:
 
 
 class Withdrawal:
-    """Decides when this broker withdraws and when it returns. The owner enters `loop`.
+    """Decides when this broker withdraws and when it returns.
 
-    A broker withdraws only if its probes fail before and after those of another broker succeed. So an
-    outage of a service, and its end, move nothing. A witness that keeps its lease but stays silent counts as
-    a success, because the cut then lies between the two. While a dependency is slow for the witnesses too, probes
-    fail by chance, so more of them must agree.
+    A broker withdraws only if its own probe fails both before and after a witness's probe succeeds.
+    That sequence is one *comparison*. So neither an outage that affects all brokers nor its end
+    moves any work. A witness that keeps its lease but stays silent counts as a success, because the
+    network is then cut between the two brokers. While a dependency is slow for the witnesses too,
+    probes fail by chance, so more comparisons must agree.
+
+    The creator of this object must enter `loop`.
 
     Attributes:
-        announce: Set by the owner; tells the cluster whether this broker has withdrawn.
+        announce: Set by the creator; tells the cluster whether this broker has withdrawn.
     """
 
     def __init__(
@@ -65,9 +72,10 @@ class Withdrawal:
         peer: Callable[[int, str], Peer],
         on_draining: Callable[[str], None],
     ) -> None:
-        """Brokers name the `dependencies` to each other.
+        """The keys of `dependencies` are the names by which brokers ask each other for probes.
 
-        `on_draining` gets the cause once clients are told to go elsewhere.
+        `on_draining` is called with the cause of the withdrawal once clients are told to go
+        elsewhere.
         """
         self.announce: Callable[[bool], None] = lambda _: None
         self.loop = SupervisedLoop("withdrawal", self._review, interval_s=_INTERVAL_S)
@@ -89,9 +97,10 @@ class Withdrawal:
     async def probe_for(self, _sender: int, payload: memoryview) -> bytes:
         """Handles `RequestKind.PROBE_NEED`."""
         dependency = self._dependencies.get(str(payload, "ascii", "replace"))
-        return b"" if dependency is None or await _failure(dependency) else _WORKS
+        return b"" if dependency is None or await _probe_error(dependency) else _WORKS
 
     async def _review(self) -> None:
+        """Withdraws if a dependency fails only here; if already withdrawn, tries to return."""
         if self._failing is not None:
             await self._try_to_return(self._failing)
             return
@@ -104,22 +113,28 @@ class Withdrawal:
                 return
 
     async def _try_to_return(self, name: str) -> None:
-        self._successes = 0 if await _failure(self._dependencies[name]) else self._successes + 1
+        self._successes = 0 if await _probe_error(self._dependencies[name]) else self._successes + 1
         if self._successes == _SUCCESSES_TO_RETURN:
             logger.info("broker_returned", needs=name)
             self._failing = None
             self.announce(False)
 
     async def _failure_only_here(self, name: str) -> str | None:
+        """Returns a dependency's error if it keeps failing here while it works elsewhere.
+
+        Returns None as soon as a probe succeeds here, the witnesses fail too, or no other broker
+        could take over.
+        """
         dependency = self._dependencies[name]
         now_s = asyncio.get_running_loop().time
         began_s, comparisons = now_s(), 0
-        while self._others() and (failure := await _failure(dependency)):
-            # Probes that fail at once must outlast the backoff of a reconnection, which is up to 1.2 s.
-            needed = 1 if now_s() - began_s >= 2 * _PROBE_S else _COMPARISONS
+        while self._others() and (failure := await _probe_error(dependency)):
+            # If probes fail at once, several comparisons are needed, so that together they outlast
+            # the backoff of a reconnection, which is up to 1.2 s.
+            needed_comparisons = 1 if now_s() - began_s >= 2 * _PROBE_S else _COMPARISONS
             if now_s() < self._slow_until_s.get(name, 0.0):
-                needed = _COMPARISONS_WHILE_SLOW
-            if comparisons >= needed:
+                needed_comparisons = _COMPARISONS_WHILE_SLOW
+            if comparisons >= needed_comparisons:
                 return failure if self._others() else None
             if (works := await self._works_elsewhere(name)) is False:
                 break
@@ -133,13 +148,20 @@ class Withdrawal:
         return [broker for broker in others if not broker.is_withdrawn]
 
     async def _works_elsewhere(self, name: str) -> bool | None:
-        """Whether another broker's probe succeeds; None if some are silent instead."""
+        """Asks a few witnesses, and returns True if the dependency works for any of them.
+
+        Otherwise it returns None if some witness was silent, and False if all reported a failure.
+        """
         others = self._others()
         witnesses = random.sample(others, min(len(others), _WITNESSES))
         answers = await asyncio.gather(*(self._ask(broker.broker_id, name) for broker in witnesses))
         return any(answers) or (None if None in answers else False)
 
     async def _ask(self, broker_id: int, name: str) -> bool | None:
+        """Returns whether a witness's probe of a dependency succeeds; None if the witness is silent.
+
+        A success that takes long marks the dependency as slow for `_SLOW_FOR_S`.
+        """
         now_s = asyncio.get_running_loop().time
         asked_s = now_s()
         try:
@@ -153,7 +175,7 @@ class Withdrawal:
         return works
 
 
-async def _failure(dependency: Dependency) -> str | None:
+async def _probe_error(dependency: Dependency) -> str | None:
     try:
         async with asyncio.timeout(_PROBE_S):
             await dependency.probe()

@@ -1,4 +1,11 @@
-"""The WAL writer: gathers batches of many partitions into files, uploads them and commits them in order."""
+"""The WAL writer: gathers batches of many partitions into files, uploads them and commits them.
+
+A batch waits for *room* in the buffer, joins the *open* file, is uploaded when that file closes,
+and is then *sent* to the committer, which assigns its offsets. Its *result* is those offsets or an
+error. A *stream* is one producer's batches for one partition that have no result yet; they are
+committed in order. The producer is identified by its id and epoch if it is idempotent, and
+otherwise by its connection.
+"""
 
 import asyncio
 import itertools
@@ -73,7 +80,8 @@ class WriteRequest:
         deadline_s: In event loop time.
         on_failure: Called for each batch that fails. It must not block.
         has_left: Whether the producer has closed its connection; None if it expects no response.
-        is_arriving: Further batches follow without a wait. A file that is due stays open for them.
+        is_arriving: More of the request's batches are about to be added. A file that is due stays
+            open for them.
     """
 
     connection: Hashable
@@ -89,9 +97,9 @@ class WriteRequest:
     _writers: dict[WalWriter, None] = field(default_factory=dict, init=False)
 
     def seal(self) -> asyncio.Future[None]:
-        """Ends the request, once, after its last batch.
+        """Marks the request as having no more batches. Call it once, after the last batch.
 
-        The future is done when all have a result, and must not be cancelled.
+        Returns a future that is done when all its batches have a result. It must not be cancelled.
         """
         self._done, self.is_arriving = asyncio.get_running_loop().create_future(), False
         if not self._open:
@@ -128,9 +136,10 @@ class _File:
     Times are the event loop's. `batches` is emptied by the upload.
 
     Attributes:
-        closing: Set while the policy counts it as under way.
-        extra_bytes: Those that have passed the store's limit.
-        upload: Set during the upload of a large file, which ends when it expires.
+        extra_bytes: Its bytes that were admitted beyond the store's limit.
+        without_result: The number of its batches that have no result yet.
+        closing: Set while the closing policy counts the file as under way.
+        upload: Set during the upload of a large file. Making it expire cancels the upload.
     """
 
     opened_s: float
@@ -147,9 +156,14 @@ class _File:
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """A batch between the buffer and its result.
+    """A batch, from its arrival at the writer until its result.
 
-    `result` is set by the request's deadline; the other fields are the writer's.
+    Only `result` is for callers, and it is set by the request's deadline at the latest.
+
+    Attributes:
+        key: Identifies the batch's stream.
+        stored: Where the batch is in its WAL file, once that is uploaded.
+        is_sent: Whether the batch was given to the committer.
     """
 
     partition: TopicIdPartition
@@ -179,13 +193,12 @@ class Write:
 class WalWriter:
     """Buffers, uploads and commits batches.
 
-    Uploads overlap. Order holds within a stream: one partition and one producer id, or else one
-    connection.
+    Uploads overlap, but the batches of each stream are committed in order.
 
     Attributes:
-        policy: Says when the open file is due.
-        is_expected: Whether a connection that wrote to the file that closed at a time is about to
-            write again.
+        policy: Says when the open file is due to close.
+        is_expected: Takes a connection that wrote to the previous file and the time at which that
+            file closed. Returns whether the connection is about to write again.
     """
 
     def __init__(
@@ -218,9 +231,9 @@ class WalWriter:
         # A restored database can repeat both epochs of a file id. Bit 62 is left for `WalFileId.repeat`.
         self._sequences = itertools.count(secrets.randbits(61))
         self._streams: dict[_StreamKey, dict[Write, None]] = {}
-        # The lowest sequence that an idempotent producer has to retry. The cache is slow, so
-        # `_has_failed` skips it while it is empty.
-        self._failed: TTLCache[_StreamKey, int] = TTLCache(
+        # For each stream of an idempotent producer, the lowest sequence that it has to retry. The
+        # cache is slow, so it is consulted only while `_has_failed` says that it may have entries.
+        self._lowest_failed_sequences: TTLCache[_StreamKey, int] = TTLCache(
             _FAILED_STREAMS, _FAILURE_MEMORY_S, self._loop.time
         )
         self._has_failed = False
@@ -254,7 +267,12 @@ class WalWriter:
         return write
 
     async def add_all(self, batches: Sequence[NewBatch], request: WriteRequest) -> list[Write]:
-        """Like `add` for each of one or more batches. They wait together, unless some must be refused."""
+        """Buffers one or more validated batches, waiting for room, and returns a `Write` for each.
+
+        The batches wait for room together. If that would refuse all of them, because one must be
+        refused or they do not fit into the buffer together, they are added one by one. A refused
+        batch is returned with its error as its result.
+        """
         contents = [data for _, _, data in batches]
         room = _room((sum(map(len, contents)), ENTRY_BYTES * len(contents), 0))
         writes = [
@@ -263,7 +281,7 @@ class WalWriter:
         ]
         refusal = self._committer.refusal(partition for partition, _, _ in batches)
         if refusal is None and self.buffer.is_contended:
-            refusal = self._futility(writes, request)
+            refusal = self._refusal_if_pointless(writes, request)
         is_too_large = room.size_bytes + room.entry_bytes > self.buffer.capacity
         if len(batches) > 1 and (refusal is not None or is_too_large):
             return [write for batch in batches for write in await self.add_all([batch], request)]
@@ -288,9 +306,10 @@ class WalWriter:
             self._review = self._loop.call_soon(self._close_if_due)
 
     def flush_early(self, connection: Hashable, since_s: float, cap_per_s: float) -> float:
-        """Hurries the open file if it has all that a connection wrote since then.
+        """Closes the open file early, if it has all that `connection` has written since `since_s`.
 
-        Returns the seconds for which the cap delays it.
+        Early files are limited to `cap_per_s` a second. Returns the seconds by which that limit
+        delays this file.
         """
         if self._open is None or self.policy.closed_s > since_s:
             return 0.0
@@ -302,7 +321,10 @@ class WalWriter:
     async def drain(
         self, partition: TopicIdPartition, batch: RecordBatch, connection: Hashable
     ) -> bool:
-        """Waits for the batches that precede one which does not go through this writer. Returns False if one failed."""
+        """Waits until the earlier batches of `batch`'s stream have results; True if all succeeded.
+
+        It keeps the producer's order for a `batch` that does not go through this writer.
+        """
         stream = (
             self._streams.get(_key(partition, batch.header, connection)) if self._streams else None
         )
@@ -312,7 +334,11 @@ class WalWriter:
         return all(future.result().error is _OK for future in done)
 
     def give_up(self, cause: str) -> None:
-        """Fails all batches without a result, so that their producers turn to another broker."""
+        """Fails all batches without a result, so that their producers turn to another broker.
+
+        Failing the first batch of a stream also fails the rest. A batch that was sent to the
+        committer may still be committed, so it is reported as timed out.
+        """
         self.buffer.refuse_all(cause)
         for write in [next(iter(stream)) for stream in self._streams.values()]:
             code = ErrorCode.request_timed_out if write.is_sent else ErrorCode.kafka_storage_error
@@ -332,9 +358,13 @@ class WalWriter:
             if write in self._streams.get(write.key, ()):
                 self._complete(write, _TIMED_OUT)
 
-    def _futility(self, writes: Sequence[Write], request: WriteRequest) -> CommitResult | None:
-        """The error for batches that their producer has given up or will send again, so that they
-        take no turn from others.
+    def _refusal_if_pointless(
+        self, writes: Sequence[Write], request: WriteRequest
+    ) -> CommitResult | None:
+        """Returns an error if storing these batches would be pointless, or else None.
+
+        It is pointless if the producer has disconnected, or will send them again because an earlier
+        batch failed. Refusing them leaves the buffer's room to other producers.
         """
         if request.has_left is not None and request.has_left():
             return _TIMED_OUT
@@ -350,7 +380,10 @@ class WalWriter:
         *,
         is_extra: bool,
     ) -> None:
-        """Puts batches for which the buffer has room into the open file, and closes each file that they fill."""
+        """Adds batches that have room in the buffer to the open file, closing each file that fills.
+
+        `is_extra` says that the buffer admitted them beyond the store's limit.
+        """
         request.track(writes, self)
         streams, max_bytes = self._streams, self._full_bytes()
         for entry in zip(writes, contents, strict=True):
@@ -379,6 +412,7 @@ class WalWriter:
     async def _await_room(
         self, room: Room, writes: Sequence[Write], request: WriteRequest
     ) -> Room | CommitResult:
+        """Waits for room in the buffer, and returns that room or the error for the batches."""
         self.review_soon()
         try:
             room = await self.buffer.acquire(
@@ -389,13 +423,15 @@ class WalWriter:
             )
         except UnavailableError as error:
             return CommitResult(ErrorCode.kafka_storage_error, error.message)
-        if (refusal := self._futility(writes, request)) is not None:
+        if (refusal := self._refusal_if_pointless(writes, request)) is not None:
             self.buffer.give_back(room)
         return refusal or room
 
     def _close_if_due(self) -> None:
-        """Closes the open file if it is due, unless uploads are backlogged or slow: a small file
-        would then only cost another request.
+        """Closes the open file if it is full or due, and otherwise sets the timer for when it is due.
+
+        While uploads are backlogged or slow, a file that is not full stays open longer, because a
+        small file would then only cost another request.
         """
         self._review = None
         if (file := self._open) is not None and file.size_bytes >= self._full_bytes():
@@ -405,6 +441,8 @@ class WalWriter:
         # Timers have a resolution of a millisecond, and can be early by a part of it.
         policy, now_s = self.policy, self._loop.time() + 0.0005
         if (due_s := policy.due_s(file.opened_s)) <= now_s:
+            # A due file waits a little for the rest of a request, or for a producer of the previous
+            # file that is about to write again.
             connections = self._last_connections
             while connections and not self.is_expected(connections[-1], policy.closed_s):
                 connections.pop()
@@ -422,6 +460,7 @@ class WalWriter:
         self._close_if_due()
 
     def _close_file(self) -> None:
+        """Closes the open file, if there is one, and starts its upload."""
         if (file := self._open) is None:
             return
         self._timer.cancel()
@@ -435,13 +474,18 @@ class WalWriter:
         self._tasks.start(self._upload(file))
 
     def _end(self, file: _File) -> None:
+        """Tells the closing policy that a file is no longer under way. Idempotent."""
         if file.closing is not None:
             self.policy.end(file.closing, self._loop.time())
             file.closing = None
             self.review_soon()
 
     async def _upload(self, file: _File) -> None:
-        """Stores and commits a file. The buffer counts it until no attempt holds its batches."""
+        """Uploads a closed file and starts its commits, then frees its bytes in the buffer.
+
+        The bytes are freed only when every attempt at the upload has ended, since each holds the
+        batches in memory.
+        """
         running: Attempts = []
         try:
             try:
@@ -449,7 +493,10 @@ class WalWriter:
                     await self._store_and_commit(file, running)
             finally:
                 self.buffer.end_upload(file.size_bytes, file.extra_bytes)
-            if not any(write.is_sent and write.result is None for write, _ in file.batches):
+            has_commit_pending = any(
+                write.is_sent and write.result is None for write, _ in file.batches
+            )
+            if not has_commit_pending:
                 self._end(file)
             if running:
                 await asyncio.wait(running)
@@ -461,6 +508,11 @@ class WalWriter:
             self.review_soon()
 
     async def _store_and_commit(self, file: _File, running: Attempts) -> None:
+        """Uploads a file under a new id, then commits its batches, or fails them if the upload fails.
+
+        A stalled upload is repeated under a second name, so the stored id may differ from the
+        first.
+        """
         view = self._view
         file_id = WalFileId(
             view.wal_epoch, self._node_id, max(view.broker_epoch, 0), next(self._sequences)
@@ -482,9 +534,14 @@ class WalWriter:
                 self._commit_stored(file)
 
     async def _put(self, file_id: WalFileId, file: _File, running: Attempts) -> WalFileId:
+        """Uploads a file's batches that lack a result, and notes where each batch is in the file.
+
+        Returns the name under which the file was stored. `running` receives the upload's attempts.
+        """
         groups = self._by_partition(file)
         sections = [section for section, _ in groups]
         started_s = self._loop.time()
+        # `_finish` makes this timeout expire if all batches of a large file fail meanwhile.
         async with asyncio.timeout(None) as upload:
             file.upload = upload if file.size_bytes > SMALL_BYTES else None
             try:
@@ -504,25 +561,26 @@ class WalWriter:
         return file_id
 
     def _by_partition(self, file: _File) -> list[tuple[WalSection, list[Write]]]:
-        """Groups the batches that still lack a result by partition.
+        """Returns a WAL section and its writes for each partition that has batches without a result.
 
-        Partitions of one leader are adjacent, so that it reads them with one request.
+        Sections are sorted by leader, topic id and partition. A leader's partitions are adjacent so
+        that the leader can read them with one request.
         """
         topics: dict[bytes, dict[int, tuple[list[bytes], list[Write]]]] = defaultdict(dict)
         for write, data in file.batches:
             if write.result is not None:
                 continue
-            topic_id, number, _ = write.key
-            if (group := topics[topic_id].get(number)) is None:
-                topics[topic_id][number] = [data], [write]
+            topic_id, partition_index, _ = write.key
+            if (group := topics[topic_id].get(partition_index)) is None:
+                topics[topic_id][partition_index] = [data], [write]
             else:
                 group[0].append(data)
                 group[1].append(write)
         by_leader: dict[int, list[tuple[WalSection, list[Write]]]] = defaultdict(list)
         leaders = Leaders(self._view)
         for _, groups in sorted(topics.items()):
-            for number in sorted(groups):
-                contents, writes = groups[number]
+            for partition_index in sorted(groups):
+                contents, writes = groups[partition_index]
                 partition = writes[0].partition
                 by_leader[leaders.of(partition)[0]].append(
                     (_section((partition, contents)), writes)
@@ -530,8 +588,13 @@ class WalWriter:
         return [group for leader in sorted(by_leader) for group in by_leader[leader]]
 
     def _commit_stored(self, file: _File) -> None:
-        """Commits a file's batches in its order, then those of later files that waited for it."""
-        self._has_failed = self._has_failed and bool(self._failed)
+        """Sends the batches that an uploaded file makes ready to the committer, in the files' order.
+
+        In each of the file's streams, a batch is ready once it and all earlier batches are
+        uploaded. So this also sends batches of later files that were uploaded first. Each batch
+        names the one before it in its stream as its predecessor.
+        """
+        self._has_failed = self._has_failed and bool(self._lowest_failed_sequences)
         ready: list[StoredBatch] = []
         for key in {write.key: None for write, _ in file.batches}:
             predecessor = None
@@ -541,15 +604,17 @@ class WalWriter:
                 if not write.is_sent:
                     write.is_sent = True
                     if predecessor is None and self._has_failed and self._follows_failure(write):
+                        # Naming itself obliges the batch to continue the producer's sequence.
                         predecessor = coordinates
-                    ready.append(self._to_commit(write, coordinates, predecessor))
+                    ready.append(self._stored_batch_of(write, coordinates, predecessor))
                 predecessor = coordinates
         if ready:
             self._committer.commit(sorted(ready, key=_place_in_buffer))
 
-    def _to_commit(
+    def _stored_batch_of(
         self, write: Write, coordinates: Coordinates, predecessor: Coordinates | None
     ) -> StoredBatch:
+        """Returns an uploaded batch in the form that the committer takes."""
         header, options = write.header, write.request.options
         file_id, position, _, _ = coordinates
         placeholder = encode_placeholder(header, file_id, position)
@@ -559,6 +624,11 @@ class WalWriter:
         )
 
     def _complete(self, write: Write, result: CommitResult) -> None:
+        """Gives a batch its result, unless it has one. An error also fails the rest of its stream.
+
+        A later batch that was already sent to the committer may still be committed, so it is
+        reported as timed out.
+        """
         if write.result is not None:
             return
         if result.error is not _OK:
@@ -569,17 +639,21 @@ class WalWriter:
                 code = ErrorCode.request_timed_out if is_in_doubt else ErrorCode.kafka_storage_error
                 self._finish(successor, CommitResult(code, _AFTER_FAILURE))
         elif self._has_failed:
-            self._failed.pop(write.key, None)
+            self._lowest_failed_sequences.pop(write.key, None)
         self._finish(write, result)
 
     def _note_failure(self, write: Write, result: CommitResult) -> None:
         if write.sequence >= 0 and result.error.retriable and not self._follows_failure(write):
-            self._failed[write.key], self._has_failed = write.sequence, True
+            self._lowest_failed_sequences[write.key], self._has_failed = write.sequence, True
 
     def _follows_failure(self, write: Write) -> bool:
-        return self._has_failed and self._failed.get(write.key, write.sequence) < write.sequence
+        return (
+            self._has_failed
+            and self._lowest_failed_sequences.get(write.key, write.sequence) < write.sequence
+        )
 
     def _finish(self, write: Write, result: CommitResult) -> None:
+        """Removes one batch from its stream and its file, frees its bookkeeping, and sets its result."""
         stream, file = self._streams[write.key], write.file
         del stream[write]
         if not stream:
@@ -590,6 +664,7 @@ class WalWriter:
             if write.is_sent and write.stored is not None:
                 self._committer.abandon(write.stored)
             if file.upload is not None and not file.without_result:
+                # No batch waits for this large upload any longer, so it is abandoned.
                 file.upload.reschedule(file.closed_s + _ABANDON_AFTER_S)
         elif not file.without_result:
             telemetry.record_stage("commit", self._loop.time() - file.stored_s)
@@ -613,7 +688,11 @@ def _key(partition: TopicIdPartition, header: BatchHeader, connection: Hashable)
 
 
 def _place_in_buffer(batch: StoredBatch) -> tuple[WalFileId, int]:
-    """Orders batches by the filling of their files, which a file's second name does not tell."""
+    """Returns a sort key: the order in which files were filled, then the position in the file.
+
+    It uses a file's original name, because the second name of a repeated upload is not in that
+    order.
+    """
     return batch.coordinates.file.original, batch.coordinates.position
 
 

@@ -173,7 +173,7 @@ class Materialiser:
             asyncio.get_running_loop().call_later(RETRY_S, self._reports.pop, coordinates)
 
     async def _report(self, segment: WalBatches, number: int, error: Failure) -> NoReturn:
-        """Raises the error that a reader gets when the download of the batch at `number` failed.
+        """Raises the error that a reader gets when the download of batch `number` failed.
 
         If the WAL file is missing or corrupt, the batch may have been tiered meanwhile, so the
         metadata service is asked before the batch is recorded as lost.

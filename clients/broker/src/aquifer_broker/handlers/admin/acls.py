@@ -45,7 +45,7 @@ def failure_of(error: AquiferError) -> ErrorFields:
 
 
 class AclHandlers:
-    """Serves v1 to v3 of the three APIs."""
+    """Serves v1 to v3 of DescribeAcls, CreateAcls and DeleteAcls."""
 
     def __init__(self, security: Security) -> None:
         self._is_enabled = security.config.authorizes
@@ -61,7 +61,7 @@ class AclHandlers:
             return {**failure_of(error), "resources": ()}
 
     async def create(self, call: Call[CreateAclsRequest]) -> CreateAclsResponse:
-        """Stores the valid ACLs together."""
+        """Validates each ACL, stores the valid ones in one change, and returns a result for each."""
         if not self._is_enabled:
             return {"results": [_DISABLED for _ in call.body.creations]}
         acls = [acl_of(creation) for creation in call.body.creations]
@@ -81,7 +81,7 @@ class AclHandlers:
         return {"results": [failures.get(acl, no_error()) for acl in acls]}
 
     async def delete(self, call: Call[DeleteAclsRequest]) -> DeleteAclsResponse:
-        """Removes the ACLs that match any filter, together."""
+        """Removes the ACLs that match any filter in one change, and returns each filter's matches."""
         filters = call.body.filters
         if not self._is_enabled:
             return {"filter_results": [{**_DISABLED, "matching_acls": ()} for _ in filters]}
@@ -101,8 +101,10 @@ class AclHandlers:
 
 
 def _described(wanted: DescribeAclsRequest, stored: Iterable[access.Acl]) -> DescribeAclsResponse:
+    """Returns the ACLs that match the request's filter, grouped by resource pattern."""
     entries: dict[tuple[int, str, int], list[AclDescription]] = {}
     for acl in sorted(_matching(wanted, stored)):
+        # The first three fields are the resource's type, name and pattern type.
         entries.setdefault(acl[:3], []).append(_description(acl))
     return {
         **no_error(),
@@ -135,35 +137,42 @@ def _deleted(acl: access.Acl) -> DeleteAclsMatchingAcl:
 def _matching_each(
     filters: Sequence[DeleteAclsFilter], stored: Sequence[access.Acl]
 ) -> list[list[access.Acl]]:
-    """The matches of each filter. One that names a resource or principal searches only their ACLs."""
+    """Returns the matching ACLs for each filter, in the filters' order.
+
+    A filter that names a resource or a principal is compared only with the ACLs of that name. The
+    totals of comparisons and of matches are checked against their limits.
+    """
     by_name: dict[str, list[access.Acl]] = {}
     by_principal: dict[str, list[access.Acl]] = {}
     for acl in stored:
         by_name.setdefault(acl.resource_name, []).append(acl)
         by_principal.setdefault(acl.principal, []).append(acl)
 
-    def candidates(wanted: DeleteAclsFilter) -> Sequence[access.Acl]:
+    def candidates(acl_filter: DeleteAclsFilter) -> Sequence[access.Acl]:
         choices = [stored]
-        if wanted.resource_name_filter is not None and wanted.pattern_type_filter != _MATCH:
-            choices.append(by_name.get(wanted.resource_name_filter, ()))
-        if wanted.principal_filter is not None:
-            choices.append(by_principal.get(wanted.principal_filter, ()))
+        if acl_filter.resource_name_filter is not None and acl_filter.pattern_type_filter != _MATCH:
+            choices.append(by_name.get(acl_filter.resource_name_filter, ()))
+        if acl_filter.principal_filter is not None:
+            choices.append(by_principal.get(acl_filter.principal_filter, ()))
         return min(choices, key=len)
 
-    searched = {wanted: candidates(wanted) for wanted in filters}
-    ACL_COMPARISONS.check(sum(map(len, searched.values())))
-    found = {wanted: _matching(wanted, acls) for wanted, acls in searched.items()}
-    matches = [found[wanted] for wanted in filters]
+    candidates_by_filter = {acl_filter: candidates(acl_filter) for acl_filter in filters}
+    ACL_COMPARISONS.check(sum(map(len, candidates_by_filter.values())))
+    matches_by_filter = {
+        acl_filter: _matching(acl_filter, acls) for acl_filter, acls in candidates_by_filter.items()
+    }
+    matches = [matches_by_filter[acl_filter] for acl_filter in filters]
     ACL_MATCHES.check(sum(map(len, matches)))
     return matches
 
 
-def _matching(wanted: _Filter, acls: Iterable[access.Acl]) -> list[access.Acl]:
+def _matching(acl_filter: _Filter, acls: Iterable[access.Acl]) -> list[access.Acl]:
+    """Returns the ACLs that match a filter; raises `InvalidRequestError` for an unknown code in it."""
     if (
-        wanted.resource_type_filter not in (_ANY, *access.ResourceType)
-        or wanted.pattern_type_filter not in (_ANY, _MATCH, *access.PatternType)
-        or wanted.operation not in (_ANY, *access.Operation)
-        or wanted.permission_type not in (_ANY, *access.Permission)
+        acl_filter.resource_type_filter not in (_ANY, *access.ResourceType)
+        or acl_filter.pattern_type_filter not in (_ANY, _MATCH, *access.PatternType)
+        or acl_filter.operation not in (_ANY, *access.Operation)
+        or acl_filter.permission_type not in (_ANY, *access.Permission)
     ):
         raise InvalidRequestError(
             "the filter has an unknown resource type, pattern type, operation or permission"
@@ -171,13 +180,13 @@ def _matching(wanted: _Filter, acls: Iterable[access.Acl]) -> list[access.Acl]:
     return [
         acl
         for acl in acls
-        if wanted.resource_type_filter in (_ANY, acl.resource_type)
-        and wanted.pattern_type_filter in (_ANY, _MATCH, acl.pattern_type)
-        and wanted.principal_filter in (None, acl.principal)
-        and wanted.host_filter in (None, acl.host)
-        and wanted.operation in (_ANY, acl.operation)
-        and wanted.permission_type in (_ANY, acl.permission_type)
-        and _matches_name(wanted.resource_name_filter, wanted.pattern_type_filter, acl)
+        if acl_filter.resource_type_filter in (_ANY, acl.resource_type)
+        and acl_filter.pattern_type_filter in (_ANY, _MATCH, acl.pattern_type)
+        and acl_filter.principal_filter in (None, acl.principal)
+        and acl_filter.host_filter in (None, acl.host)
+        and acl_filter.operation in (_ANY, acl.operation)
+        and acl_filter.permission_type in (_ANY, acl.permission_type)
+        and _matches_name(acl_filter.resource_name_filter, acl_filter.pattern_type_filter, acl)
     ]
 
 

@@ -64,7 +64,10 @@ class ClientQuotaHandlers:
         return {**no_error(), "entries": entries}
 
     async def alter(self, call: Call[AlterClientQuotasRequest]) -> AlterClientQuotasResponse:
-        """Stores the changes of the valid entities together. An entity with an error is left as it is."""
+        """Applies the quota changes of all valid entities in one write, and returns each one's result.
+
+        An entity that is invalid or named twice gets an error, and keeps its quotas.
+        """
         valid: dict[_Entity, QuotaChanges] = {}
         results: dict[_Entity, ErrorFields] = {}
         for entry in call.body.entries:
@@ -91,7 +94,10 @@ class ClientQuotaHandlers:
 
 
 def _filter(components: Sequence[ComponentData]) -> dict[str, str | None]:
-    """The wanted name for each entity type: a name, `DEFAULT`, or None for any."""
+    """Validates a request's filter, and returns the wanted name for each entity type.
+
+    The name is `DEFAULT` (the empty string) for the default entity, and None for any entity.
+    """
     wanted: dict[str, str | None] = {}
     for component in components:
         if not component.entity_type or component.entity_type in wanted:
@@ -100,7 +106,8 @@ def _filter(components: Sequence[ComponentData]) -> dict[str, str | None]:
             raise InvalidRequestError(f"unknown match type {component.match_type}")
         if (component.match is None) == (component.match_type == _EXACT):
             raise InvalidRequestError("an exact match needs a name, and other matches take none")
-        # The empty name matches nothing, as does NUL.
+        # An exact match on the empty name must match nothing, but "" is `DEFAULT`. NUL stands in
+        # for it, since NUL matches nothing.
         names = {_EXACT: component.match or "\0", _DEFAULT: DEFAULT, _ANY: None}
         wanted[component.entity_type] = names[component.match_type]
     if _IP in wanted and len(wanted) > 1:
@@ -111,19 +118,28 @@ def _filter(components: Sequence[ComponentData]) -> dict[str, str | None]:
 def _matching(
     quotas: Mapping[QuotaKey, float], wanted: Mapping[str, str | None], *, strict: bool
 ) -> list[DescribeClientQuotasEntryData]:
+    """Returns a response entry, with all its quotas, for each entity that matches a filter.
+
+    `wanted` maps entity types to a name, or to None for any name. With `strict`, an entity must
+    have no other types.
+    """
     entries: dict[tuple[str | None, str | None], DescribeClientQuotasEntryData] = {}
     for key, bytes_per_s in quotas.items():
         names = _names(key)
         if (not strict or len(names) == len(wanted)) and all(
-            kind in names and name in (None, names[kind]) for kind, name in wanted.items()
+            entity_type in names and name in (None, names[entity_type])
+            for entity_type, name in wanted.items()
         ):
-            entity = _entity_data({kind: name or None for kind, name in names.items()})
+            entity = _entity_data(
+                {entity_type: name or None for entity_type, name in names.items()}
+            )
             entry = entries.setdefault((key.user, key.client_id), {"entity": entity, "values": []})
             entry["values"] = [*entry["values"], {"key": key.quota_type, "value": bytes_per_s}]
     return list(entries.values())
 
 
 def _changes(entry: AlterClientQuotasRequestEntryData) -> QuotaChanges:
+    """Validates one entity's operations, and returns each quota's new value (None removes it)."""
     names: dict[str, str] = {}
     for part in entry.entity:
         if part.entity_type not in (_USER, _CLIENT_ID):

@@ -39,7 +39,7 @@ class ConfigAlteration:
         self._services = services
 
     def current(self, resource: AlteredResource) -> Mapping[str, str]:
-        """The current settings.
+        """Returns the configs that are stored for a group, a broker or a topic.
 
         Raises:
             RemoteResourceNotFoundError: no such topic.
@@ -60,7 +60,7 @@ class ConfigAlteration:
         name = resource.resource_name
         before = self.current(resource)
         _check_input(changes, before)
-        after = self._after(before, changes)
+        after = self._configs_after(before, changes)
         timeout_s = self._services.config.request_timeout_ms / 1000
         if resource_type(resource) is ResourceType.TOPIC:
             after = configs_to_store(after, before, {change.key for change in changes})
@@ -69,10 +69,11 @@ class ConfigAlteration:
         elif resource_type(resource) is ResourceType.GROUP:
             check_config_sizes(after, before)
             check_group_configs(after, self._services.config.values)
+            # A group's configs are stored as broker configs under a name of their own.
             kind, name = ConfigResource.BROKER, config_name(name)
         else:
             check_config_sizes(after, before)
-            # Any broker can remove a key stored by another version.
+            # Deletions are not checked, so that a key stored by another version can be removed.
             _check_dynamic(
                 [change for change in changes if change.operation is not ConfigOperation.DELETE]
             )
@@ -82,7 +83,7 @@ class ConfigAlteration:
             await self._services.metadata.alter_configs(
                 kind,
                 name,
-                [_explicit(change, before, after) for change in changes],
+                [_with_list_resolved(change, before, after) for change in changes],
                 validate_only=validate_only,
             )
         if not validate_only:
@@ -96,7 +97,12 @@ class ConfigAlteration:
     def _check_topic(
         self, changes: Sequence[ConfigChange], before: Mapping[str, str], after: Mapping[str, str]
     ) -> None:
-        config, syncs = self._services.config, is_sync(changes, before)
+        """Validates a topic's new configs, and raises if they are refused.
+
+        A request that looks like MirrorMaker 2's sync of configs has further checks, and its errors
+        say how to configure that tool.
+        """
+        config, is_config_sync = self._services.config, is_sync(changes, before)
         check_not_internal(
             {
                 change.key: change.value
@@ -105,7 +111,7 @@ class ConfigAlteration:
             }
         )
         try:
-            if syncs:
+            if is_config_sync:
                 check_sync(before, after)
             validate_topic_configs(
                 after,
@@ -115,13 +121,13 @@ class ConfigAlteration:
                 before=before,
             )
         except InvalidConfigurationError as error:
-            if not syncs:
+            if not is_config_sync:
                 raise
             text = f"{error.message}. {SYNC_REMEDY}"
             raise InvalidConfigurationError(text, metadata=error.metadata) from error
 
     def _check_broker(self, name: str, after: Mapping[str, str]) -> None:
-        """Validates the resulting configuration as a broker would."""
+        """Validates the dynamic configs `after` as a broker would. An empty `name` means all brokers."""
         view = self._services.view
         if name and name not in map(str, view.brokers):
             raise InvalidRequestError(
@@ -130,7 +136,10 @@ class ConfigAlteration:
         cluster_wide = view.dynamic_configs("") if name else {}
         self._services.config.with_dynamic({**cluster_wide, **after})
 
-    def _after(self, before: Mapping[str, str], changes: Sequence[ConfigChange]) -> dict[str, str]:
+    def _configs_after(
+        self, before: Mapping[str, str], changes: Sequence[ConfigChange]
+    ) -> dict[str, str]:
+        """Returns the configs that result from applying `changes` to `before`."""
         after = dict(before)
         for change in changes:
             if change.operation is ConfigOperation.DELETE:
@@ -147,7 +156,7 @@ class ConfigAlteration:
         return after
 
     def _list_defaults(self) -> dict[str, str]:
-        """The lists that a change starts from.
+        """Returns the cluster's defaults from which APPEND and SUBTRACT start for an unset list.
 
         Starting from the built-in `delete` would apply retention to a topic compacted by default.
         """
@@ -156,7 +165,11 @@ class ConfigAlteration:
 
 
 def _check_input(changes: Sequence[ConfigChange], before: Mapping[str, str]) -> None:
-    """Bounds what is parsed and quoted later. What is stored already may be sent again."""
+    """Checks the number of changes, and the sizes of keys and values, against their limits.
+
+    That bounds what is parsed and quoted later. A key that is already stored, and a value no longer
+    than the stored one, may exceed the limits.
+    """
     CONFIG_CHANGES.check(len(changes))
     for change in changes:
         if change.value is not None and size_of(change.value) > size_of(before.get(change.key, "")):
@@ -165,10 +178,13 @@ def _check_input(changes: Sequence[ConfigChange], before: Mapping[str, str]) -> 
             CONFIG_KEY.check(size_of(change.key))
 
 
-def _explicit(
+def _with_list_resolved(
     change: ConfigChange, before: Mapping[str, str], after: Mapping[str, str]
 ) -> ConfigChange:
-    """Turns a change of an unset list into a SET. Such a list is changed from its default, which only brokers know."""
+    """Turns an APPEND or SUBTRACT on an unset list into a SET; returns other changes as they are.
+
+    Such a change starts from the list's default, which only brokers know.
+    """
     is_list_change = change.operation in (ConfigOperation.APPEND, ConfigOperation.SUBTRACT)
     if not is_list_change or change.key in before:
         return change
@@ -176,6 +192,7 @@ def _explicit(
 
 
 def _changed_list(current: Mapping[str, str], change: ConfigChange) -> str:
+    """Applies an APPEND or SUBTRACT to a comma-separated list, and returns the new list."""
     definition = TOPIC_DEFINITIONS.get(change.key) or DEFINITIONS_BY_NAME.get(change.key)
     if definition is None or definition.type is not ConfigType.LIST:
         raise InvalidConfigurationError(
@@ -183,16 +200,17 @@ def _changed_list(current: Mapping[str, str], change: ConfigChange) -> str:
             metadata={"key": change.key, "value": change.value or ""},
         )
     text = current.get(change.key, config_text(definition.default) or "")
-    have = [part.strip() for part in text.split(",") if part.strip()]
-    named = [part.strip() for part in (change.value or "").split(",") if part.strip()]
+    old_items = [part.strip() for part in text.split(",") if part.strip()]
+    change_items = [part.strip() for part in (change.value or "").split(",") if part.strip()]
     if change.operation is ConfigOperation.APPEND:
-        present = set(have)
-        return ",".join(have + [part for part in named if part not in present])
-    removed = set(named)
-    return ",".join(part for part in have if part not in removed)
+        present = set(old_items)
+        return ",".join(old_items + [part for part in change_items if part not in present])
+    removed = set(change_items)
+    return ",".join(part for part in old_items if part not in removed)
 
 
 def _check_dynamic(changes: Sequence[ConfigChange]) -> None:
+    """Raises unless each change sets a valid value of a config that running brokers can change."""
     for change in changes:
         definition = definition_of(change.key)
         if definition is not None and definition.counts_elsewhere is not None:

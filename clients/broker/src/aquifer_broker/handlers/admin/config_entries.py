@@ -1,4 +1,9 @@
-"""Configuration entries in CreateTopics and DescribeConfigs responses."""
+"""Builds the configuration entries of CreateTopics and DescribeConfigs responses.
+
+A *layer* is one source's value for a config, such as the topic's, a broker's or the default. A
+config's layers are listed from the highest precedence to the lowest: the first is in force, and all
+of them are reported as Kafka's synonyms.
+"""
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -45,7 +50,7 @@ _TYPE_NUMBERS: Final[Mapping[ConfigType, int]] = {
 }
 _MIN_PLAIN_DOUBLE: Final = 0.001
 _Layer = tuple[_Source, str, str | None]
-"""Source, name there, value."""
+"""A source, the config's name in that source, and its value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,29 +77,31 @@ def topic_entries(
     *,
     as_given: bool = False,
 ) -> list[DescribeConfigsResourceResult]:
-    """Settings of a topic, from its stored configs; `wanted` None: all.
+    """Returns the entries of a topic whose stored configs are `configs`.
 
-    A value that the cluster has added is reported as the topic's default. With `as_given`, values
-    keep their spelling, as in Kafka's CreateTopics response.
+    `wanted` names the configs to include; None means all. Only what a user has set is reported as
+    the topic's own. A value that the cluster has added, or that the kind of topic dictates, is
+    reported as the default. With `as_given`, values keep their spelling, as in Kafka's CreateTopics
+    response.
     """
     names = set(wanted) if wanted is not None else None
-    declared, shown = declared_configs(configs), kind_of(configs).shown_defaults()
+    set_by_user, kind_defaults = declared_configs(configs), kind_of(configs).shown_defaults()
     in_force = described_configs(configs)
     entries = []
     for name, definition in TOPIC_DEFINITIONS.items():
         if names is None or name in names:
-            layers = _topic_layers(config, dynamic, declared, definition)
-            if name in in_force and name not in declared:
+            layers = _topic_layers(config, dynamic, set_by_user, definition)
+            if name in in_force and name not in set_by_user:
                 layers = [(_Source.DEFAULT, name, in_force[name])]
-            if name in shown:
-                own = [layer for layer in layers if layer[0] is _Source.TOPIC]
-                layers = [*own, (_Source.DEFAULT, name, shown[name])]
+            if name in kind_defaults:
+                topic_layers = [layer for layer in layers if layer[0] is _Source.TOPIC]
+                layers = [*topic_layers, (_Source.DEFAULT, name, kind_defaults[name])]
             entries.append(_entry(definition, layers, read_only=False, as_given=as_given))
-    for name in sorted(declared.keys() - TOPIC_DEFINITIONS.keys() - {STATE_CONFIG}):
+    for name in sorted(set_by_user.keys() - TOPIC_DEFINITIONS.keys() - {STATE_CONFIG}):
         # Stored by 0.2.0: a name that is too long for a response.
         if (names is None or name in names) and size_of(name) <= CONFIG_VALUE.most:
             definition = Definition(name, ConfigType.STRING, None, "A free-form config.")
-            layers = [(_Source.TOPIC, name, declared[name])]
+            layers = [(_Source.TOPIC, name, set_by_user[name])]
             entries.append(_entry(definition, layers, read_only=False, as_given=True))
     return entries
 
@@ -106,17 +113,25 @@ def broker_entries(
     *,
     as_given: bool = False,
 ) -> list[DescribeConfigsResourceResult]:
-    """Settings of this broker: its dynamic ones, those of all brokers, its properties, defaults.
+    """Returns the entries of this broker's configs.
 
-    With `as_given`, values keep their spelling, as Kafka reports those of all brokers.
+    The order of precedence is its own dynamic configs, the cluster-wide ones, its properties, and
+    the defaults. `wanted` names the configs to include; None means all. With `as_given`, values
+    keep their spelling, as in Kafka's report of the cluster-wide configs.
     """
     names = set(wanted) if wanted is not None else None
     entries = []
-    keys = {**config.properties, **dynamic.cluster_wide, **dynamic.own}
-    chosen: dict[str, object] = {}
+    configured = {**config.properties, **dynamic.cluster_wide, **dynamic.own}
+    automatic_defaults: dict[str, object] = {}
     if config.is_stateless:
-        chosen = {"node.id": config.node_id, "log.dirs": tuple(map(str, config.log_dirs))}
-    for definition in (*BROKER_DEFINITIONS, *filter(None, map(listener_limit_definition, keys))):
+        automatic_defaults = {
+            "node.id": config.node_id,
+            "log.dirs": tuple(map(str, config.log_dirs)),
+        }
+    for definition in (
+        *BROKER_DEFINITIONS,
+        *filter(None, map(listener_limit_definition, configured)),
+    ):
         name = definition.name
         if names is not None and name not in names:
             continue
@@ -126,7 +141,9 @@ def broker_entries(
             for given in (name, *definition.aliases)
             if given in config.properties
         )
-        layers.append((_Source.DEFAULT, name, config_text(chosen.get(name, definition.default))))
+        layers.append(
+            (_Source.DEFAULT, name, config_text(automatic_defaults.get(name, definition.default)))
+        )
         entries.append(
             _entry(definition, layers, read_only=not definition.dynamic, as_given=as_given)
         )
@@ -136,7 +153,7 @@ def broker_entries(
 def group_entries(
     config: BrokerConfig, configs: Mapping[str, str], wanted: Container[str] | None
 ) -> list[DescribeConfigsResourceResult]:
-    """Configs of a group; `wanted` None: all."""
+    """Returns the entries of a group's configs that are in `wanted`, or of all if it is None."""
     entries = []
     for name, definition in GROUP_DEFINITIONS.items():
         if wanted is None or name in wanted:
@@ -154,6 +171,7 @@ def group_entries(
 def _topic_layers(
     config: BrokerConfig, dynamic: Dynamic, configs: Mapping[str, str], definition: Definition
 ) -> list[_Layer]:
+    """Returns a topic config's layers: the topic's, the dynamic and static brokers', the default."""
     name = definition.name
     synonyms = definition.synonyms
     layers: list[_Layer] = [(_Source.TOPIC, name, configs[name])] if name in configs else []
@@ -170,10 +188,11 @@ def _topic_layers(
 
 
 def _canonical(definition: Definition, text: str) -> str | None:
-    """A value as Kafka spells it. An invalid stored value is shown as it is."""
+    """Returns a value as Kafka spells it. An invalid stored value is returned as it is."""
     with suppress(InvalidConfigurationError):
         value = definition.parse(text)
-        # Java and Python write such numbers differently, and declarations have both spellings.
+        # Java and Python write such small numbers differently, and users declare configs in both
+        # spellings, so the given one is kept.
         if isinstance(value, float) and 0 < value < _MIN_PLAIN_DOUBLE:
             return text.strip()
         return config_text(value)
@@ -183,6 +202,10 @@ def _canonical(definition: Definition, text: str) -> str | None:
 def _entry(
     definition: Definition, layers: list[_Layer], *, read_only: bool, as_given: bool = False
 ) -> DescribeConfigsResourceResult:
+    """Returns the response entry of one config, whose value is that of its first layer.
+
+    The value gets Kafka's spelling unless `as_given` is set. Sensitive values are left out.
+    """
     source, name, value = layers[0]
     if value is not None and not as_given:
         value = _canonical(definition, value)

@@ -1,4 +1,8 @@
-"""Keeps a tool that copies another cluster's topic configs from changing how a topic is stored."""
+"""Keeps a tool that copies another cluster's topic configs from changing how a topic is stored.
+
+A *sync* is a request from such a tool, for example MirrorMaker 2. It is recognised by the many
+configs that it names and the topic does not have.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -25,11 +29,15 @@ def is_sync(changes: Sequence[ConfigChange], before: Mapping[str, str]) -> bool:
 
 
 def check_sync(before: Mapping[str, str], after: Mapping[str, str]) -> None:
-    """Raises `InvalidConfigurationError` if a sync would end tiering, diskless writes or a
-    recovery's pause, or begin or cancel a conversion.
+    """Refuses a sync that would change how a topic is stored, given its configs before and after.
 
-    A source that once left tiering carries `remote.log.delete.on.disable=true`, with which the
+    A sync must not begin or cancel a conversion to a coordinated topic. Nor may it switch off
+    tiering, diskless writes, or the pause of expiration that a recovery has set. For example, a
+    source topic that once left tiering carries `remote.log.delete.on.disable=true`, with which the
     target's remote data would be deleted.
+
+    Raises:
+        InvalidConfigurationError: The sync would make such a change.
     """
     if conversion_of(before) != conversion_of(after):
         raise refusal(

@@ -62,7 +62,8 @@ def _outcome(
         logger.exception("configs_failed", resource=resource.resource_name)
     return {
         "error_code": code,
-        # A longer quote of the input could not be sent, after other resources were changed.
+        # A message may quote the input. One that is too long to encode would fail the whole
+        # response, after other resources were changed.
         "error_message": None if error is None else str(error)[:4_000],
         "resource_type": resource.resource_type,
         "resource_name": resource.resource_name,
@@ -72,15 +73,20 @@ def _outcome(
 async def _alter_each[Resource: AlteredResource](
     call: Call, resources: Sequence[Resource], alter: Callable[[Resource], Awaitable[None]]
 ) -> list[AlterConfigsResourceResponse]:
-    """Alters resources one after another. Repeated changes are rejected as ambiguous."""
+    """Calls `alter` for each resource in turn, and returns each resource's outcome.
+
+    A resource that appears twice, or names a config twice, is rejected as ambiguous.
+    """
     counts = Counter((resource.resource_type, resource.resource_name) for resource in resources)
     outcomes = []
     for resource in resources:
         try:
-            twice = counts[resource.resource_type, resource.resource_name] > 1
-            what = f"{resource.resource_name!r}" if twice else _config_named_twice(resource)
-            if what is not None:
-                raise InvalidRequestError(f"{what} appears twice in the request")
+            is_repeated = counts[resource.resource_type, resource.resource_name] > 1
+            repeated_name = (
+                f"{resource.resource_name!r}" if is_repeated else _config_named_twice(resource)
+            )
+            if repeated_name is not None:
+                raise InvalidRequestError(f"{repeated_name} appears twice in the request")
             await alter(resource)
             outcomes.append(_outcome(resource))
         except Exception as error:
@@ -98,29 +104,33 @@ class DescribeConfigsHandler(ApiHandler):
     """Handles DescribeConfigs v1 to v4."""
 
     async def __call__(self, call: Call[DescribeConfigsRequest]) -> DescribeConfigsResponse:
-        """Describes each resource. Once the response is at its size limit, the rest get that error."""
-        # Most topics have the same configs, and a tool may ask for tens of thousands.
-        by_content: dict[Hashable, Encoded] = {}
+        """Describes the configs of each resource.
+
+        Once the response has reached its size limit, the remaining resources get the limit's error.
+        """
+        # Equal entries are encoded only once: most topics have the same configs, and a tool may ask
+        # for tens of thousands of topics.
+        encoded_by_content: dict[Hashable, Encoded] = {}
         size_bytes = 0
         results: list[DescribeConfigsResult] = []
         for resource in call.body.resources:
             try:
                 DESCRIBED_CONFIG_BYTES.check(size_bytes)
-                content = self._content(resource)
-                if content not in by_content:
+                content_key = self._content_key(resource)
+                if content_key not in encoded_by_content:
                     entries = self._entries(call, resource)
-                    by_content[content] = encode_array(
+                    encoded_by_content[content_key] = encode_array(
                         ApiKey.DESCRIBE_CONFIGS, call.version, _ENTRIES, entries
                     )
-                size_bytes += len(by_content[content])
-                results.append({**_outcome(resource), "configs": by_content[content]})
+                size_bytes += len(encoded_by_content[content_key])
+                results.append({**_outcome(resource), "configs": encoded_by_content[content_key]})
             except Exception as error:
                 results.append({**_outcome(resource, error), "configs": ()})
             await call.pace.pause()
         return {"results": results}
 
-    def _content(self, resource: DescribeConfigsResource) -> Hashable:
-        """A key that is equal for resources that have equal entries."""
+    def _content_key(self, resource: DescribeConfigsResource) -> Hashable:
+        """Returns a cache key that two resources share only if they have the same config entries."""
         kind, name = resource_type(resource), resource.resource_name
         if kind is ResourceType.GROUP:
             configs = self._services.groups.configs.stored(name)
@@ -133,6 +143,7 @@ class DescribeConfigsHandler(ApiHandler):
     def _entries(
         self, call: Call[DescribeConfigsRequest], resource: DescribeConfigsResource
     ) -> list[DescribeConfigsResourceResult]:
+        """Returns a resource's entries, without what the request did not ask for or cannot take."""
         entries = self._all_entries(resource)
         for entry in entries:
             if not call.body.include_synonyms:
@@ -150,6 +161,10 @@ class DescribeConfigsHandler(ApiHandler):
     def _all_entries(
         self, resource: DescribeConfigsResource
     ) -> list[DescribeConfigsResourceResult]:
+        """Returns the requested configs of a resource, with their synonyms and documentation.
+
+        A broker resource with an empty name stands for the cluster-wide dynamic configs.
+        """
         wanted = frozenset(resource.configuration_keys or ()) or None
         config = self._services.config
         if resource_type(resource) is ResourceType.GROUP:
@@ -161,7 +176,7 @@ class DescribeConfigsHandler(ApiHandler):
                 raise no_topic(resource.resource_name)
             return topic_entries(config, dynamic_of(self._services), topic.configs, wanted)
         if resource_type(resource) is ResourceType.BROKER_LOGGER:
-            _check_asked(self._services, resource.resource_name)
+            _check_is_this_broker(self._services, resource.resource_name)
             return logger_entries(wanted)
         view = self._services.view
         if resource.resource_name == "":
@@ -169,7 +184,7 @@ class DescribeConfigsHandler(ApiHandler):
             names = cluster_wide.keys() & (set(wanted) if wanted else cluster_wide.keys())
             dynamic = Dynamic(own={}, cluster_wide=cluster_wide)
             return broker_entries(config, dynamic, names, as_given=True)
-        _check_asked(self._services, resource.resource_name)
+        _check_is_this_broker(self._services, resource.resource_name)
         return broker_entries(config, dynamic_of(self._services), wanted)
 
 
@@ -193,7 +208,7 @@ class IncrementalAlterConfigsHandler:
     ) -> None:
         changes = await call.pace.map(_change, resource.configs)
         if resource_type(resource) is ResourceType.BROKER_LOGGER:
-            _check_asked(self._services, resource.resource_name)
+            _check_is_this_broker(self._services, resource.resource_name)
             alter_loggers(changes, validate_only=call.body.validate_only)
         else:
             await self._alteration.alter(resource, changes, validate_only=call.body.validate_only)
@@ -214,15 +229,17 @@ class AlterConfigsHandler:
     async def _replace(
         self, call: Call[AlterConfigsRequest], resource: AlterConfigsResource
     ) -> None:
+        """Sets the configs that the request lists for a resource, and deletes its other ones."""
         if resource_type(resource) is ResourceType.BROKER_LOGGER:
             raise InvalidRequestError("change loggers with IncrementalAlterConfigs")
         given = {config.name: config.value for config in resource.configs}
-        gone = self._alteration.current(resource).keys() - given.keys()
-        gone.discard(EXPIRATION_PAUSED)  # omitting it does not confirm a recovery
+        omitted = self._alteration.current(resource).keys() - given.keys()
+        # A recovery pauses expiration until an operator deletes this key. Omitting it is not enough.
+        omitted.discard(EXPIRATION_PAUSED)
         changes = [ConfigChange(key=key, value=value) for key, value in given.items()]
         changes += [
             ConfigChange(key=key, value=None, operation=ConfigOperation.DELETE)
-            for key in sorted(gone)
+            for key in sorted(omitted)
         ]
         await self._alteration.alter(resource, changes, validate_only=call.body.validate_only)
 
@@ -239,7 +256,7 @@ def _change(requested: IncrementalAlterConfigsAlterableConfig) -> ConfigChange:
     return ConfigChange(key=requested.name, value=requested.value, operation=operation)
 
 
-def _check_asked(services: BrokerServices, name: str) -> None:
+def _check_is_this_broker(services: BrokerServices, name: str) -> None:
     if not name:
         raise InvalidRequestError("the broker id must not be empty")
     if name != str(services.config.node_id):

@@ -43,7 +43,11 @@ class DescribeQuorumHandler(ApiHandler):
     """
 
     async def __call__(self, call: Call[DescribeQuorumRequest]) -> DescribeQuorumResponse:
-        """Describes the quorum. Offsets are the newest version of the cluster's metadata that this broker has seen."""
+        """Describes the quorum of partition 0 of `__cluster_metadata`.
+
+        A request for anything else gets UNKNOWN_TOPIC_OR_PARTITION for every partition. The
+        reported offsets are the newest version of the cluster's metadata that this broker has seen.
+        """
         asked = [
             (topic.topic_name, [partition.partition_index for partition in topic.partitions])
             for topic in call.body.topics
@@ -136,6 +140,7 @@ def _unknown(partition_index: int) -> DescribeQuorumResponsePartitionData:
 
 
 def _problem(update: FeatureUpdateKey) -> str | None:
+    """Returns why a feature update is refused, or None if it asks for the current level."""
     level = _LEVELS.get(update.feature)
     if level is None:
         return f"feature {shortened(update.feature)} does not exist"
