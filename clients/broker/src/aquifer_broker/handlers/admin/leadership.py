@@ -1,4 +1,8 @@
-"""ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments and UnregisterBroker."""
+"""ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments and UnregisterBroker.
+
+The metadata service makes the changes. The *view* is this broker's copy of the cluster's metadata,
+which shows them a little later. A *key* is a topic name with a partition number.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -51,7 +55,11 @@ class ElectLeadersHandler(ApiHandler):
     """Serves ElectLeaders v0 to v2."""
 
     async def __call__(self, call: Call[ElectLeadersRequest]) -> ElectLeadersResponse:
-        """Elects for the named partitions or, without a list, for all that need it."""
+        """Elects leaders for the named partitions or, without a list, for all that need an election.
+
+        An unclean election is needed by a partition without a leader, and a preferred election by
+        one whose first replica does not lead.
+        """
         election_type = call.body.election_type
         if election_type not in (_PREFERRED, _UNCLEAN):
             return {"error_code": ErrorCode.invalid_request, "replica_election_results": ()}
@@ -136,9 +144,12 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
     def _answer_here(
         self, call: Call, key: _Key, target: Sequence[int] | None, may_resize: bool
     ) -> ErrorFields | None:
-        """Answers what needs no metadata service.
+        """Returns the result of a reassignment that this broker can decide, or else None.
 
-        A partition without replicas accepts those that it shows, so tools can repeat them.
+        None means that the metadata service must decide. `target` is None for a cancellation.
+
+        A coordinated partition has no real replicas, but Metadata shows some. A reassignment to
+        exactly those succeeds without effect, so that tools can send back what they have read.
         """
         if target is None:
             return None
@@ -148,13 +159,14 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
         if (topic := view.topic(key[0])) is None or (info := topic.partition(key[1])) is None:
             return None
         if not (kind := kind_of(topic.configs)).is_replicated:
-            # Metadata considers the zones of the listener, and DescribeTopicPartitions does not.
-            places = (
+            # Both answers count: Metadata considers the zones of the client's listener, and
+            # DescribeTopicPartitions does not.
+            placements = (
                 kind.placement(view, topic, listener, call.request.client_id)
                 for listener in (call.client.listener, "")
             )
-            is_shown = any(place(info).replicas == tuple(target) for place in places)
-            return no_error() if is_shown and kind.is_diskless else None
+            is_shown_to_client = any(place(info).replicas == tuple(target) for place in placements)
+            return no_error() if is_shown_to_client and kind.is_diskless else None
         if not may_resize and len(target) != info.replication_factor:
             return _entry(
                 ErrorCode.invalid_replication_factor,
@@ -210,16 +222,20 @@ async def _execute(
     keys: Sequence[_Key],
     send: Callable[[Sequence[_Key]], Awaitable[list[PartitionResult]]],
 ) -> dict[_Key, PartitionResult]:
-    """Sends the partitions in batches, then waits briefly for the view to show the results."""
+    """Calls `send` for the partitions in batches, and returns a result for each partition.
+
+    If a call fails or the request times out, the partitions without a result get that error. Before
+    it returns, it waits briefly for this broker's view to show the changes.
+    """
     # A batch repeats the topic's name for each partition, so a name that is too long is not sent.
     results = {key: _NO_TOPIC for key in keys if len(key[0]) > _MAX_TOPIC_LENGTH}
-    sent = [key for key in keys if key not in results]
+    to_send = [key for key in keys if key not in results]
     timeout_ms = millis(call.body.timeout)
     failure: AquiferError | None = None
     try:
         async with asyncio.timeout(timeout_ms / 1000 if timeout_ms > 0 else None):
-            for start in range(0, len(sent), _BATCH_SIZE):
-                batch = sent[start : start + _BATCH_SIZE]
+            for start in range(0, len(to_send), _BATCH_SIZE):
+                batch = to_send[start : start + _BATCH_SIZE]
                 results.update(zip(batch, await send(batch), strict=True))
                 await call.pace.pause()
     except TimeoutError:
@@ -239,6 +255,7 @@ async def _execute(
 
 
 def _election_entry(result: PartitionResult, unclean: bool) -> ErrorFields:
+    """Returns the error code and message with which Kafka reports an election's result."""
     if result.error is None:
         return _entry(ErrorCode.none if result.changed else ErrorCode.election_not_needed)
     code = error_code_of(result.error)
@@ -253,8 +270,10 @@ def _election_entry(result: PartitionResult, unclean: bool) -> ErrorFields:
 
 def _reassignment_entry(result: PartitionResult, *, cancelling: bool) -> ErrorFields:
     if result.error is None:
-        idle = cancelling and not result.changed
-        return _entry(ErrorCode.no_reassignment_in_progress if idle else ErrorCode.none)
+        nothing_to_cancel = cancelling and not result.changed
+        return _entry(
+            ErrorCode.no_reassignment_in_progress if nothing_to_cancel else ErrorCode.none
+        )
     if result.error.reason is ErrorReason.INVALID_REPLICATION_FACTOR:
         return _entry(ErrorCode.invalid_replica_assignment, result.error.message)
     return _entry(error_code_of(result.error), result.error.message)

@@ -1,4 +1,8 @@
-"""DescribeLogDirs and AlterReplicaLogDirs (KIP-113)."""
+"""DescribeLogDirs and AlterReplicaLogDirs (KIP-113).
+
+A *tail* is the in-memory log of a coordinated partition. The partition's *home* is the broker that
+clients see as its leader.
+"""
 
 import math
 import shutil
@@ -58,6 +62,7 @@ class AlterReplicaLogDirsHandler(ApiHandler):
         }
 
     async def _move(self, topic: str, partition: int, log_dir: str) -> ErrorCode:
+        """Starts to move one log to `log_dir`, and returns Kafka's error code for the attempt."""
         known = self._services.view.topic(topic)
         if known is None or known.partition(partition) is None:
             return ErrorCode.unknown_topic_or_partition
@@ -79,16 +84,18 @@ class DescribeLogDirsHandler(ApiHandler):
     """Serves DescribeLogDirs v1 to v5. No directory is cordoned."""
 
     async def __call__(self, call: Call[DescribeLogDirsRequest]) -> DescribeLogDirsResponse:
-        """Sizes of this broker's logs and of ongoing moves, by directory."""
+        """Returns the sizes of this broker's logs and of ongoing moves, by log directory."""
         logs = self._services.logs
         wanted = _wanted(call.body.topics)
         replicas: list[tuple[Log, Path, DescribeLogDirsPartition]] = [
             (log, log.log_dir, _replica(log, log.size_bytes)) for log in logs.logs()
         ]
-        # A tail is in no log dir, but tools expect one.
-        for first in [path for path, _, online in logs.log_dir_states() if online][:1]:
-            homes = filter(self._is_home, logs.tails())
-            replicas += [(log, first, _replica(log, log.logical_bytes)) for log in homes]
+        # A tail is in no log dir, but tools expect one, so it is listed in the first that is online.
+        for first_online_dir in [path for path, _, online in logs.log_dir_states() if online][:1]:
+            home_tails = filter(self._is_home, logs.tails())
+            replicas += [
+                (log, first_online_dir, _replica(log, log.logical_bytes)) for log in home_tails
+            ]
         replicas += [
             (move.log, move.log_dir, _future_replica(move.log, move.lag_bytes))
             for move in logs.future_logs()
@@ -141,6 +148,7 @@ def _wanted(topics: Iterable[DescribableLogDirTopic] | None) -> dict[str, set[in
 def _log_dir(
     path: Path, online: bool, topics: dict[str, list[DescribeLogDirsPartition]]
 ) -> DescribeLogDirsResult:
+    """Returns the response entry of one log directory, with an error if it is offline or unreadable."""
     usage = _usage(path) if online else None
     answer: DescribeLogDirsResult = {
         "error_code": ErrorCode.none if usage is not None else ErrorCode.kafka_storage_error,

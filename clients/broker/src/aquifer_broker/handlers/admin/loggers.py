@@ -27,7 +27,10 @@ _DYNAMIC_BROKER_LOGGER_CONFIG: Final = 6
 
 
 def logger_entries(wanted: Container[str] | None) -> list[DescribeConfigsResourceResult]:
-    """The level in force for each logger, as entries of DescribeConfigs; `wanted` None: all."""
+    """Returns each logger's current level as an entry of DescribeConfigs.
+
+    `wanted` names the loggers to include; None means all.
+    """
     return [
         {
             "name": name,
@@ -44,7 +47,7 @@ def logger_entries(wanted: Container[str] | None) -> list[DescribeConfigsResourc
 
 
 def alter_loggers(changes: Sequence[ConfigChange], *, validate_only: bool) -> None:
-    """Applies all changes or none.
+    """Changes the levels of this process's loggers: all of `changes`, or none if one is invalid.
 
     Raises:
         InvalidConfigurationError: a logger or a level is unknown.
@@ -54,7 +57,7 @@ def alter_loggers(changes: Sequence[ConfigChange], *, validate_only: bool) -> No
     levels = {change.key: _level_after(change, known) for change in changes}
     if validate_only or not levels:
         return
-    # First, because the change may silence this line.
+    # This is logged before the change, which may silence this logger.
     logger.warning(
         "log_levels_changed",
         levels={
@@ -66,6 +69,7 @@ def alter_loggers(changes: Sequence[ConfigChange], *, validate_only: bool) -> No
 
 
 def _level_after(change: ConfigChange, known: Container[str]) -> int | None:
+    """Validates a change to one of the `known` loggers, and returns its new level; None unsets it."""
     if change.operation not in (ConfigOperation.SET, ConfigOperation.DELETE):
         raise InvalidRequestError(
             f"{change.operation.name} is not allowed on a logger; use SET or DELETE"

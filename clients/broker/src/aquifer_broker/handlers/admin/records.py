@@ -1,4 +1,10 @@
-"""DeleteRecords and OffsetForLeaderEpoch."""
+"""DeleteRecords and OffsetForLeaderEpoch.
+
+The log start of a coordinated partition is kept in the coordinator's journal, and that of any other
+partition by its leader. A broker's in-memory log of a coordinated partition may lag behind the
+journal, so both handlers first let it catch up. `behind` holds the partitions that did not catch up
+in time.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -62,7 +68,11 @@ class DeleteRecordsHandler(ApiHandler):
     """Handles DeleteRecords v0 to v2."""
 
     async def __call__(self, call: Call[DeleteRecordsRequest]) -> DeleteRecordsResponse:
-        """Raises log starts durably and waits for the followers and the bucket; remote data is deleted later."""
+        """Raises the partitions' log starts durably, and returns their low watermarks.
+
+        It waits until the followers have the new starts and, for tiered logs, until the bucket has
+        them too. The remote data is deleted later.
+        """
         deadline_s = asyncio.get_running_loop().time() + millis(call.body.timeout) / 1000
         # As in Kafka, the last offset of a repeated partition counts.
         offsets = {
@@ -75,25 +85,27 @@ class DeleteRecordsHandler(ApiHandler):
         )
         results: _Results = {}
         admitted: dict[Sequencer, dict[_Key, _Deletion[Any]]] = defaultdict(dict)
-        starts = []
+        new_starts = []
         for key, offset in offsets.items():
             if isinstance(deletion := self._admit(key, offset, behind), ErrorCode):
                 results[key] = deletion
             else:
                 admitted[kind_of_log(deletion.partition.log).sequencer][key] = deletion
-                starts.append((deletion.partition.topic_id_partition, deletion.offset))
+                new_starts.append((deletion.partition.topic_id_partition, deletion.offset))
             await call.pace.pause()
-        await self._services.logs.declare_starts(starts)
+        await self._services.logs.declare_starts(new_starts)
         results |= await self._delete_in_journal(admitted[Sequencer.BATCH_COORDINATOR])
         results |= await self._delete_at_leaders(admitted[Sequencer.LEADER], call, deadline_s)
-        deleted = {
+        tiered_deletions = {
             key: deletion
             for deletions in admitted.values()
             for key, deletion in deletions.items()
             if not isinstance(results[key], ErrorCode) and deletion.partition.log.tiering_enabled
         }
-        if deleted and not await self._reach_bucket(deleted.values(), deadline_s):
-            results |= dict.fromkeys(deleted, ErrorCode.request_timed_out)
+        if tiered_deletions and not await self._await_starts_in_bucket(
+            tiered_deletions.values(), deadline_s
+        ):
+            results |= dict.fromkeys(tiered_deletions, ErrorCode.request_timed_out)
 
         def answer(topic: DeleteRecordsTopic) -> DeleteRecordsTopicResult:
             indexes = (partition.partition_index for partition in topic.partitions)
@@ -103,13 +115,15 @@ class DeleteRecordsHandler(ApiHandler):
         return {"topics": await call.pace.map(answer, call.body.topics)}
 
     def _may_delete(self, topic: str) -> bool:
-        holds_metadata = state_of(self._services.view.topic(topic)) is not TopicState.RETIRED
-        return not (topic in INTERNAL_TOPICS or holds_metadata)
+        holds_segment_metadata = (
+            state_of(self._services.view.topic(topic)) is not TopicState.RETIRED
+        )
+        return not (topic in INTERNAL_TOPICS or holds_segment_metadata)
 
     def _admit(
         self, key: _Key, offset: int, behind: Container[_Key]
     ) -> _Deletion[Partition] | ErrorCode:
-        """Makes Kafka's checks, for every kind of topic."""
+        """Makes Kafka's checks on one partition's deletion, and returns the deletion or its error."""
         if not self._may_delete(key[0]):
             return ErrorCode.invalid_topic_exception
         if key in behind:
@@ -125,12 +139,13 @@ class DeleteRecordsHandler(ApiHandler):
             return ErrorCode.offset_out_of_range
         return _Deletion(hosted, hosted.leader_epoch, offset)
 
-    async def _reach_bucket(
+    async def _await_starts_in_bucket(
         self, deletions: Collection[_Deletion[Partition]], deadline_s: float
     ) -> bool:
-        """Returns whether the bucket has the new log starts, so that no rebuild brings the records back.
+        """Waits until the bucket records the new log starts; returns False on a timeout or failure.
 
-        The deletions take effect in any case, so disks can be freed while the store is down.
+        Once it does, no rebuild of the database brings the records back. The deletions take effect
+        in any case, so disks can be freed while the store is down.
         """
         remote, writes = self._services.remote, asyncio.Semaphore(_CONCURRENT_WRITES)
 
@@ -151,7 +166,10 @@ class DeleteRecordsHandler(ApiHandler):
         return True
 
     async def _delete_in_journal(self, deletions: dict[_Key, _Deletion[Partition]]) -> _Results:
-        """Raises the log starts concurrently, so that they reach the journal together."""
+        """Raises the log starts of coordinated partitions, and returns each new start or error.
+
+        They are raised concurrently, so that they reach the journal together.
+        """
 
         async def delete(hosted: Partition, offset: int) -> int | ErrorCode:
             try:
@@ -172,7 +190,10 @@ class DeleteRecordsHandler(ApiHandler):
     async def _delete_at_leaders(
         self, deletions: dict[_Key, _Deletion[Replica]], call: Call, deadline_s: float
     ) -> _Results:
-        """Raises the log starts, checkpoints them, and waits for the followers."""
+        """Raises the log starts of replicated partitions, and returns each low watermark or error.
+
+        The new starts are checkpointed on disk, and then awaited on the followers.
+        """
         results: _Results = {}
         for key, deletion in deletions.items():
             if error := await self._raise_start(deletion):
@@ -190,12 +211,17 @@ class DeleteRecordsHandler(ApiHandler):
         return results
 
     async def _raise_start(self, deletion: _Deletion[Replica]) -> ErrorCode:
+        """Raises the log start of one partition that this broker leads, and returns the error code.
+
+        A partition whose writes are sealed for a conversion is refused like one with another
+        leader.
+        """
         hosted, epoch, offset = deletion.partition, deletion.leader_epoch, deletion.offset
         log = hosted.log
         try:
             if offset > max(log.recovery_point, log.log_start_offset):
-                # The log start is stored elsewhere. If a power failure left the log ending below it,
-                # new records would count as deleted.
+                # The log start is stored apart from the log. If a power failure left the log ending
+                # below that start, new records would count as deleted.
                 await log.flush()
             if hosted.is_sealed or not hosted.leads_in(epoch):
                 return ErrorCode.not_leader_or_follower
@@ -212,7 +238,7 @@ class DeleteRecordsHandler(ApiHandler):
 
 
 async def _low_watermark(deletion: _Deletion[Replica], deadline_s: float) -> int | ErrorCode:
-    """Waits until every live replica has raised its log start too."""
+    """Waits until every live replica has the new log start; returns the low watermark or an error."""
     partition, epoch = deletion.partition, deletion.leader_epoch
     try:
         async with asyncio.timeout_at(deadline_s):
@@ -258,6 +284,10 @@ class OffsetForLeaderEpochHandler(ApiHandler):
         topic: str,
         requested: OffsetForLeaderPartition,
     ) -> OffsetForLeaderEpochEndOffset:
+        """Returns the end offset of the requested leader epoch in one partition, or an error.
+
+        `positions` is what a read replica remembers of this client's connection.
+        """
         hosted = self._services.partitions.serving(
             topic, requested.partition, requested.current_leader_epoch
         )
@@ -270,6 +300,8 @@ class OffsetForLeaderEpochHandler(ApiHandler):
         elif requested.leader_epoch != hosted.leader_epoch and isinstance(
             hosted, ReadOnlyPartition
         ):
+            # A read replica answers with its source cluster's epochs. If it does not know this one
+            # yet, the client must ask again.
             found = hosted.source.checked_epoch_end(positions, requested.leader_epoch)
             if found is None:
                 return {

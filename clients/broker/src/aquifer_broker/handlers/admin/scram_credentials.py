@@ -48,36 +48,42 @@ class ScramCredentialHandlers:
 
     def __init__(self, security: Security) -> None:
         self._cache = security.cache
-        self._static = security.users.values()
+        self._configured_users = security.users.values()
 
     async def describe(
         self, call: Call[DescribeUserScramCredentialsRequest]
     ) -> DescribeUserScramCredentialsResponse:
-        """Lists the mechanisms and iterations of stored users."""
+        """Lists the mechanisms and iterations of the named users, or of all stored users."""
         try:
             state = await self._cache.latest()
         except AquiferError as error:
             return {**failure_of(error), "results": ()}
-        found: dict[str, list[CredentialInfo]] = {}
+        infos_by_user: dict[str, list[CredentialInfo]] = {}
         for credential in sorted(state.credentials, key=attrgetter("name", "mechanism")):
-            found.setdefault(credential.name, []).append(
+            infos_by_user.setdefault(credential.name, []).append(
                 {"mechanism": _NUMBERS[credential.mechanism], "iterations": credential.iterations}
             )
-        counts = Counter([user.name for user in call.body.users or ()] or list(found))
+        times_requested = Counter(
+            [user.name for user in call.body.users or ()] or list(infos_by_user)
+        )
 
         def described(name: str) -> DescribeUserScramCredentialsResult:
-            if counts[name] > 1:
+            if times_requested[name] > 1:
                 return {**_DUPLICATE, "user": name, "credential_infos": ()}
-            if name not in found:
+            if name not in infos_by_user:
                 return {**_NOT_FOUND, "user": name, "credential_infos": ()}
-            return {**no_error(), "user": name, "credential_infos": found[name]}
+            return {**no_error(), "user": name, "credential_infos": infos_by_user[name]}
 
-        return {**no_error(), "results": list(map(described, counts))}
+        return {**no_error(), "results": list(map(described, times_requested))}
 
     async def alter(
         self, call: Call[AlterUserScramCredentialsRequest]
     ) -> AlterUserScramCredentialsResponse:
-        """Applies one change per user."""
+        """Adds and deletes credentials in one write, and returns a result for each user.
+
+        A user whose change is invalid, or who is named more than once, gets an error and is left
+        unchanged.
+        """
         changes: Sequence[ScramCredentialDeletion | ScramCredentialUpsertion]
         changes = (*call.body.deletions, *call.body.upsertions)
         counts = Counter(change.name for change in changes)
@@ -108,15 +114,17 @@ class ScramCredentialHandlers:
             await self._cache.alter(
                 AccessChange(added_credentials=added, removed_credentials=sorted(removed & stored))
             )
-            # Only now is an earlier deletion known to be in the bucket, and a client takes this answer for success.
+            # A client that retries a deletion takes "not found" for success. So that answer is given
+            # only after `alter`, when an earlier deletion is known to be in the bucket.
             failures |= {name: _NOT_FOUND for name, _ in removed - stored}
         except AquiferError as error:
             failures = dict.fromkeys(counts, failure_of(error)) | failures
         return {"results": [{**failures.get(name, no_error()), "user": name} for name in counts]}
 
     def _credential(self, requested: ScramCredentialUpsertion) -> ScramCredential:
+        """Returns the credential to store for an upsertion, or raises `InvalidRequestError`."""
         name, mechanism = requested.name, SCRAM_MECHANISMS[requested.mechanism]
-        if any(users.verifier(name, mechanism) for users in self._static):
+        if any(users.verifier(name, mechanism) for users in self._configured_users):
             raise InvalidRequestError(
                 "the user is defined in the broker's users file or JAAS setting; change it there"
             )

@@ -1,4 +1,8 @@
-"""Validates new topics and creates them in the metadata service."""
+"""Validates new topics and creates them in the metadata service.
+
+As in Kafka, -1 as a partition count or a replication factor asks for the default. The *view* is
+this broker's copy of the cluster's metadata.
+"""
 
 import asyncio
 import re
@@ -35,7 +39,7 @@ _NAME: Final = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 _VIEW_WAIT_S: Final = 2.0
 _AUTOMATIC_WAIT_S: Final = 2.0
 _MAX_AUTOMATIC_TOPICS: Final = 10_000
-"""While so many are being created, a client that wants another is told to ask again."""
+"""While this many topics are being created automatically, a client that wants another must retry."""
 _TOPICS_PER_TURN: Final = 100
 _LOGGED_TOPICS: Final = 20
 
@@ -87,30 +91,31 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
             InvalidRequestError: there are too many topics or partitions; none is created.
         """
         TOPICS_PER_REQUEST.check(len(topics))
-        refused: list[TopicResult | None] = []
+        refusals: list[TopicResult | None] = []
         for topic in topics:
-            refused.append(self._refuse(topic))
-            if len(refused) % _TOPICS_PER_TURN == 0:
+            refusals.append(self._refuse(topic))
+            if len(refusals) % _TOPICS_PER_TURN == 0:
                 await asyncio.sleep(0)
-        good = [topic for topic, no in zip(topics, refused, strict=True) if no is None]
-        made: list[TopicResult] = []
-        if good:
+        valid = [topic for topic, refusal in zip(topics, refusals, strict=True) if refusal is None]
+        creation_results: list[TopicResult] = []
+        if valid:
             async with asyncio.timeout(timeout_s):
-                made = await self._services.metadata.create_topics(
-                    good, validate_only=validate_only
+                creation_results = await self._services.metadata.create_topics(
+                    valid, validate_only=validate_only
                 )
             if not validate_only:
-                for created in filter(None, (result.topic for result in made)):
+                for created in filter(None, (result.topic for result in creation_results)):
                     warn_of_unused(created.configs, {})
-                await self._await_view(made, timeout_s)
-        results = iter(made)
-        return [no if no is not None else next(results) for no in refused]
+                await self._await_view(creation_results, timeout_s)
+        results = iter(creation_results)
+        return [refusal if refusal is not None else next(results) for refusal in refusals]
 
     async def create_automatically(self, names: Sequence[str], call: Call) -> dict[str, ErrorCode]:
-        """Creates topics with the cluster's defaults; returns error codes for those not yet available.
+        """Starts to create topics with the cluster's defaults, and returns an error code for each.
 
-        Waits only briefly, because the connection's other requests queue behind this one; creation continues
-        in the background.
+        The code is LEADER_NOT_AVAILABLE, which makes the client ask again, for a topic that was
+        created or is still being created. It waits only briefly, because the connection's other
+        requests queue behind this one; creation continues in the background.
         """
         new = [name for name in dict.fromkeys(names) if name not in self._automatic]
         if new and len(self._automatic) + len(new) > _MAX_AUTOMATIC_TOPICS:
@@ -128,6 +133,10 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         }
 
     async def _create_by_name(self, names: Sequence[str], call: Call) -> dict[str, ErrorCode]:
+        """Creates topics with the defaults, writes the audit log, and returns each one's error code.
+
+        After a timeout or an outage the topics may exist, so they are audited as unconfirmed.
+        """
         topics = [NewTopic(name=name, num_partitions=-1, replication_factor=-1) for name in names]
         timeout_s = self._services.config.request_timeout_ms / 1000
         try:
@@ -142,10 +151,11 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         return dict(zip(names, map(_automatic_code, results), strict=True))
 
     async def with_defaults(self, topics: Sequence[NewTopic], timeout_s: float) -> list[NewTopic]:
-        """The same topics with -1 replaced by the cluster's defaults, or this broker's where it has none.
+        """Returns the topics with each -1 replaced by a default partition count or replication factor.
 
-        The replication factor stays -1 where the default is one replica, which a coordinated topic does not
-        record as declared.
+        The cluster's defaults come from the metadata service, and this broker's own fill the gaps.
+        A broker with disks takes the higher of the two. A default of one replica leaves the factor
+        at -1, so that a coordinated topic does not record it as the user's choice.
         """
         if not any(map(_needs_default, topics)):
             return list(topics)
@@ -153,7 +163,8 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         async with asyncio.timeout(timeout_s):
             defaults = own | await self._services.metadata.creation_defaults()
         if not self._services.config.is_stateless:
-            # A lower override in the metadata service must not cost this broker's clients replicas.
+            # A lower default in the metadata service must not give this broker's clients fewer
+            # replicas than it is configured for.
             defaults = {key: max(value, defaults[key]) for key, value in own.items()}
         return [_filled(topic, defaults) if _needs_default(topic) else topic for topic in topics]
 
@@ -171,6 +182,7 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         )
 
     def _refuse(self, topic: NewTopic) -> TopicResult | None:
+        """Returns the failed result of a topic with an invalid name or configs; None if it is valid."""
         if (wrong := check_topic_name(topic.name)) is not None:
             return TopicResult(name=topic.name, reason=ErrorReason.INVALID_TOPIC, message=wrong)
         try:
@@ -180,11 +192,14 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         return None
 
     async def _await_view(self, results: Sequence[TopicResult], timeout_s: float) -> None:
-        made = [result.topic_id for result in results if result.reason is None and result.topic_id]
+        """Waits briefly until this broker sees the created topics and has opened their partitions."""
+        created_ids = [
+            result.topic_id for result in results if result.reason is None and result.topic_id
+        ]
         limit_s = min(timeout_s, _VIEW_WAIT_S)
         view = self._services.view
         if await view.wait_until(
-            lambda: all(view.topic_by_id(topic_id) is not None for topic_id in made), limit_s
+            lambda: all(view.topic_by_id(topic_id) is not None for topic_id in created_ids), limit_s
         ):
             await self._services.partitions.wait_settled(limit_s)
 
@@ -202,6 +217,7 @@ def _needs_default(topic: NewTopic) -> bool:
 
 
 def _filled(topic: NewTopic, defaults: Mapping[str, int]) -> NewTopic:
+    """Returns a topic with its -1s replaced by `defaults`; a default factor of 1 stays as -1."""
     count, factor = topic.num_partitions, topic.replication_factor
     if factor == -1 and defaults[DEFAULT_REPLICATION_FACTOR] > 1:
         factor = defaults[DEFAULT_REPLICATION_FACTOR]

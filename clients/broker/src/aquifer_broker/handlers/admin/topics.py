@@ -1,4 +1,8 @@
-"""CreateTopics, DeleteTopics and CreatePartitions."""
+"""CreateTopics, DeleteTopics and CreatePartitions.
+
+A coordinated topic has no real replicas. Clients are *shown* a number of replicas for it, which may
+be lower than the replication factor that was declared.
+"""
 
 import asyncio
 from collections import Counter
@@ -61,29 +65,33 @@ class CreateTopicsHandler:
         """Creates the valid topics, with one result per topic."""
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
-        once, refused = [], {}
+        accepted, refused = [], {}
         for topic in body.topics:
             if counts[topic.name] > 1:
                 refused[topic.name] = _failed(topic.name, ErrorCode.invalid_request, _TWICE)
             elif topic.assignments and (refusal := _assignment_refusal(topic)):
                 refused[topic.name] = refusal
             else:
-                once.append(topic)
+                accepted.append(topic)
         try:
-            TOPICS_PER_REQUEST.check(len(once))
+            TOPICS_PER_REQUEST.check(len(accepted))
             timeout_s = _timeout_s(self._services, body)
-            wanted = await self._creation.with_defaults(list(map(_new_topic, once)), timeout_s)
+            new_topics = await self._creation.with_defaults(
+                list(map(_new_topic, accepted)), timeout_s
+            )
             results = await self._creation.create(
-                wanted, validate_only=body.validate_only, timeout_s=timeout_s
+                new_topics, validate_only=body.validate_only, timeout_s=timeout_s
             )
         except (AquiferError, TimeoutError) as error:
             logger.warning("topics_not_created", error=str(error))
             code = creation_error_code(error)
-            failed = [_failed(topic.name, code, str(error)) for topic in once]
+            failed = [_failed(topic.name, code, str(error)) for topic in accepted]
             return {"topics": [*failed, *refused.values()]}
         answers = []
-        for created, result in zip(wanted, results, strict=True):
-            answers.append(self._answer(created, result, len(wanted) <= _TOPICS_WITH_DEFAULTS))
+        for new_topic, result in zip(new_topics, results, strict=True):
+            answers.append(
+                self._answer(new_topic, result, len(new_topics) <= _TOPICS_WITH_DEFAULTS)
+            )
             if len(answers) % _TOPICS_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {"topics": [*answers, *refused.values()]}
@@ -91,12 +99,18 @@ class CreateTopicsHandler:
     def _answer(
         self, topic: NewTopic, result: TopicResult, with_defaults: bool
     ) -> CreatableTopicResult:
+        """Returns the response entry for one topic: its error, or its id, counts and configs.
+
+        Unless `with_defaults` is set, only the configs that the request has set are listed.
+        """
         if result.reason is not None:
             return _failed(topic.name, _creation_code(topic, result, adds=True), result.message)
         partitions = len(topic.assignments) or topic.num_partitions
+        # Without assignments, a factor that is still -1 stands for a default of one replica.
         factor = next(map(len, topic.assignments.values()), max(1, topic.replication_factor))
         configs = configs_to_store(topic.configs)
-        # A large response omits the topics. The metadata service may have chosen the mode.
+        # The metadata service may have chosen the diskless mode, so its configs are preferred. A
+        # large response of that service omits them.
         stored = configs if result.topic is None else dict(result.topic.configs)
         if not (kind := kind_of(stored)).is_replicated:
             configs = stored
@@ -124,26 +138,33 @@ class DeleteTopicsHandler(ApiHandler):
     """Handles DeleteTopics v1 to v6."""
 
     async def __call__(self, call: Call[DeleteTopicsRequest]) -> DeleteTopicsResponse:
-        """Deletes by name or, from v6 on, by id."""
+        """Deletes topics by name or, from v6 on, by id.
+
+        An entry that is repeated, or does not have exactly one of a name and an id, is refused.
+        """
         asked = _asked(call.body)
         counts = Counter(asked)
         answers = {
-            named: _deletion(
-                *named, ErrorCode.invalid_request, "specify each topic once, by name or by id"
+            name_and_id: _deletion_result(
+                *name_and_id, ErrorCode.invalid_request, "specify each topic once, by name or by id"
             )
-            for named in asked
-            if counts[named] > 1 or (named[0] is None) == (named[1] is None)
+            for name_and_id in asked
+            if counts[name_and_id] > 1 or (name_and_id[0] is None) == (name_and_id[1] is None)
         }
-        if good := [named for named in asked if named not in answers]:
-            answers.update(zip(good, await self._deleted(call.body, good), strict=True))
-        return {"responses": [answers[named] for named in counts]}
+        if valid := [name_and_id for name_and_id in asked if name_and_id not in answers]:
+            answers.update(zip(valid, await self._delete_topics(call.body, valid), strict=True))
+        return {"responses": [answers[name_and_id] for name_and_id in counts]}
 
-    async def _deleted(
+    async def _delete_topics(
         self, body: DeleteTopicsRequest, asked: Sequence[_Named]
     ) -> list[DeletableTopicResult]:
+        """Deletes the topics in the metadata service, and returns their results in the order asked."""
         if not self._services.config.delete_topics_allowed:
             disabled = ErrorCode.topic_deletion_disabled
-            return [_deletion(*named, disabled, "delete.topic.enable is false") for named in asked]
+            return [
+                _deletion_result(*named, disabled, "delete.topic.enable is false")
+                for named in asked
+            ]
         names = [name for name, _ in asked if name is not None]
         ids = [topic_id for _, topic_id in asked if topic_id is not None]
         timeout_s = _timeout_s(self._services, body)
@@ -153,8 +174,9 @@ class DeleteTopicsHandler(ApiHandler):
                 results = await self._services.metadata.delete_topics(names, ids)
         except (AquiferError, TimeoutError) as error:
             logger.warning("topics_not_deleted", error=str(error))
-            return [_deletion(*named, error_code_of(error), str(error)) for named in asked]
+            return [_deletion_result(*named, error_code_of(error), str(error)) for named in asked]
         await self._await_view(results, timeout_s)
+        # The metadata service returns the results for names first, and then those for ids.
         by_name, by_id = iter(results[: len(names)]), iter(results[len(names) :])
         return [
             self._answer(topic_id, next(by_name if topic_id is None else by_id))
@@ -163,11 +185,11 @@ class DeleteTopicsHandler(ApiHandler):
 
     def _answer(self, asked_id: KafkaUuid | None, result: TopicResult) -> DeletableTopicResult:
         if result.reason is None:
-            return _deletion(result.name, result.topic_id, ErrorCode.none, None)
+            return _deletion_result(result.name, result.topic_id, ErrorCode.none, None)
         code = error_code_of_reason(result.reason)
         if asked_id is not None and code is ErrorCode.unknown_topic_or_partition:
-            return _deletion(None, asked_id, ErrorCode.unknown_topic_id, result.message)
-        return _deletion(result.name, result.topic_id, code, result.message)
+            return _deletion_result(None, asked_id, ErrorCode.unknown_topic_id, result.message)
+        return _deletion_result(result.name, result.topic_id, code, result.message)
 
     async def _await_view(self, results: Sequence[TopicResult], timeout_s: float) -> None:
         view = self._services.view
@@ -182,16 +204,21 @@ class CreatePartitionsHandler(ApiHandler):
     """Handles CreatePartitions v0 to v3."""
 
     async def __call__(self, call: Call[CreatePartitionsRequest]) -> CreatePartitionsResponse:
-        """Adds partitions; the count may only rise."""
+        """Raises each topic's partition count, and returns a result for each topic.
+
+        A topic's assignments, if it has any, are for its new partitions, which are the last ones.
+        """
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
         refused = {}
         for topic in body.topics:
             if counts[topic.name] > 1:
-                refused[topic.name] = _growth(topic.name, ErrorCode.invalid_request, _TWICE)
-            elif topic.assignments and (misfit := self._misfit(topic)):
+                refused[topic.name] = _partitions_result(
+                    topic.name, ErrorCode.invalid_request, _TWICE
+                )
+            elif topic.assignments and (problem := self._assignment_problem(topic)):
                 code = ErrorCode.invalid_replica_assignment
-                refused[topic.name] = _growth(topic.name, code, misfit)
+                refused[topic.name] = _partitions_result(topic.name, code, problem)
         wanted = [
             NewPartitions(
                 name=topic.name,
@@ -213,14 +240,15 @@ class CreatePartitionsHandler(ApiHandler):
         except (AquiferError, TimeoutError) as error:
             logger.warning("partitions_not_created", error=str(error))
             code = creation_error_code(error)
-            failed = [_growth(topic.name, code, str(error)) for topic in wanted]
+            failed = [_partitions_result(topic.name, code, str(error)) for topic in wanted]
             return {"results": [*failed, *refused.values()]}
         return {"results": [*map(self._answer, wanted, results, strict=True), *refused.values()]}
 
-    def _misfit(self, requested: CreatePartitionsTopic) -> str | None:
-        """Says why assignments do not fit the topic.
+    def _assignment_problem(self, requested: CreatePartitionsTopic) -> str | None:
+        """Returns why the new partitions' assignments have the wrong number of replicas, or None.
 
-        A coordinated one takes its declared or its shown number of replicas.
+        A coordinated topic accepts either its declared or its shown number of replicas. A topic
+        that is unknown or would not grow is left for the metadata service to refuse.
         """
         view = self._services.view
         if (topic := self._grown(requested.name, requested.count)) is None:
@@ -244,7 +272,9 @@ class CreatePartitionsHandler(ApiHandler):
 
     def _answer(self, topic: NewPartitions, result: TopicResult) -> CreatePartitionsTopicResult:
         adds = self._grown(topic.name, topic.total_count) is not None
-        return _growth(topic.name, _creation_code(topic, result, adds=adds), result.message)
+        return _partitions_result(
+            topic.name, _creation_code(topic, result, adds=adds), result.message
+        )
 
 
 def _created_config(entry: DescribeConfigsResourceResult) -> CreatableTopicConfigs:
@@ -258,9 +288,10 @@ def _created_config(entry: DescribeConfigsResourceResult) -> CreatableTopicConfi
 
 
 def _assignment_refusal(requested: CreatableTopic) -> CreatableTopicResult | None:
-    """Refuses a new topic whose assignments contradict each other or its counts.
+    """Returns the error for a new topic whose assignments are inconsistent, or else None.
 
-    Kafka also refuses counts that agree.
+    No partition may be assigned twice, and the partition count and the replication factor must be
+    -1 or agree with the assignments. Kafka is stricter: it accepts only -1.
     """
     assignments = requested.assignments
     if len({assignment.partition_index for assignment in assignments}) < len(assignments):
@@ -273,15 +304,19 @@ def _assignment_refusal(requested: CreatableTopic) -> CreatableTopicResult | Non
     return None
 
 
-def _growth(name: str, code: ErrorCode, message: str | None) -> CreatePartitionsTopicResult:
+def _partitions_result(
+    name: str, code: ErrorCode, message: str | None
+) -> CreatePartitionsTopicResult:
     return {"name": name, "error_code": code, "error_message": message}
 
 
 def _creation_code(
     topic: NewTopic | NewPartitions, result: TopicResult, *, adds: bool
 ) -> ErrorCode:
-    """The code of a result. If a request with assignments `adds` partitions, Kafka blames a wrong
-    count on the assignments.
+    """Returns Kafka's error code for the result of creating a topic or partitions.
+
+    If the request has assignments, Kafka blames them for a wrong replication factor. It also blames
+    them for a wrong partition count, provided that the request really `adds` partitions.
     """
     code = ErrorCode.none if result.reason is None else error_code_of_reason(result.reason)
     misnumbered = code is ErrorCode.invalid_partitions and adds
@@ -334,7 +369,7 @@ def _failed(name: str, code: ErrorCode, message: str | None) -> CreatableTopicRe
     }
 
 
-def _deletion(
+def _deletion_result(
     name: str | None, topic_id: KafkaUuid | None, code: ErrorCode, message: str | None
 ) -> DeletableTopicResult:
     return {"name": name, "topic_id": topic_id, "error_code": code, "error_message": message}

@@ -22,8 +22,10 @@ Action = tuple[Operation, ResourceType, str]
 
 
 class Access:
-    """Decides for one request. The `check` methods return Kafka's error code and are audited; the
-    others only filter.
+    """Decides what the sender of one request may do.
+
+    The `check` methods return Kafka's error code, and record the decision for the audit log. The
+    other methods only answer, for filtering a response.
     """
 
     __slots__ = ("_host", "_index", "_principal", "denied", "granted", "services")
@@ -40,7 +42,11 @@ class Access:
     def allows(
         self, operation: Operation, resource: ResourceType, name: str = CLUSTER_NAME
     ) -> bool:
-        """Whether an operation is allowed."""
+        """Returns whether the ACLs allow an operation on a resource.
+
+        To do more than inspect a protected topic (one that holds remote log metadata), the sender
+        needs an ACL that names the topic.
+        """
         if self._index is None:
             return True
         by_name = (
@@ -75,9 +81,10 @@ class Access:
         )
 
     def check_topic(self, operation: Operation, requested: NamesTopic) -> ErrorCode:
-        """Checks a request's element that names a topic.
+        """Checks an operation on the topic that a part of a request names, and returns the error code.
 
-        An unknown id fails here, because the topic could appear before the handler looks it up.
+        An unknown topic id is refused here, because the topic could appear before the handler looks
+        it up, and would then go unchecked.
         """
         name = self.topic_name(requested)
         if name is None:

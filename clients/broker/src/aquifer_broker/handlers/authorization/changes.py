@@ -1,6 +1,8 @@
-"""What each administrative request has changed, from the request and its response.
+"""Describes for the audit log what each administrative request has changed.
 
-Fields are picked one by one, so that no password or salt can reach the audit log.
+There is one function for each API. It takes the request and its response, and yields each requested
+change as a pair of the error code that it got and its audit fields. Fields are picked one by one,
+so that no password or salt can reach the audit log.
 """
 
 from collections.abc import Callable, Iterator
@@ -192,11 +194,12 @@ def acl_of(creation: AclCreation) -> Acl:
 
 
 def _deleted_acls(body: DeleteAclsRequest, response: DeleteAclsResponse) -> Outcomes:
+    """Yields each deleted ACL once, even if several filters matched it, and each failed filter."""
     seen = set()
-    for wanted, result in zip(body.filters, response["filter_results"], strict=False):
+    for acl_filter, result in zip(body.filters, response["filter_results"], strict=False):
         if code := result["error_code"]:
-            names = {"resource_name": wanted.resource_name_filter}
-            yield code, names | {"principal": wanted.principal_filter}
+            names = {"resource_name": acl_filter.resource_name_filter}
+            yield code, names | {"principal": acl_filter.principal_filter}
         for match in result["matching_acls"]:
             acl = Acl(
                 match["resource_type"],
@@ -238,6 +241,7 @@ def _altered_users(
 def _altered_quotas(
     body: AlterClientQuotasRequest, response: AlterClientQuotasResponse
 ) -> Outcomes:
+    """Yields one change for each quota operation, with the error code of its entity."""
     requested = {
         frozenset((part.entity_type, part.entity_name) for part in entry.entity): entry.ops
         for entry in body.entries
