@@ -1,4 +1,11 @@
-"""Reports what elections need to know about this broker's replicas."""
+"""Reports to the metadata service what elections need to know about this broker's replicas.
+
+A replica is *settled* if it has nothing to report until its partition changes or a log dir fails.
+In a partition's state, `last_known_isr` has the former ISR members that may still hold every
+committed record, and `missing_replicas` those whose brokers have lost the log. A *recovering*
+leader may have lost committed records, and takes no writes until it has reported where it resumes.
+`is_last` marks the final report, at shutdown.
+"""
 
 import asyncio
 from contextlib import suppress
@@ -44,21 +51,22 @@ class ReplicaReporter:
         self._view = view
         self._logs = logs
         self._metadata = metadata
-        # Topics to look at anew; None: all.
+        # The topics whose replicas must be examined again. None stands for all topics.
         self._changed: set[KafkaUuid] | None = None
         # Replicas that may need a report before their topic changes again.
         self._unsettled: dict[KafkaUuid, list[PartitionInfo]] = {}
         # By topic, the log end offset when a (partition, partition epoch) was first seen.
         self._first_ends: dict[KafkaUuid, dict[tuple[int, int], int]] = {}
         # By hidden topic, the partitions and leader epochs whose end the cluster has been told.
-        self._told_ends: dict[KafkaUuid, set[tuple[int, int]]] = {}
-        # By topic and partition, the high watermarks that the cluster has been told, and those that are being watched.
-        self._told_watermarks: dict[KafkaUuid, dict[int, int]] = {}
+        self._reported_ends: dict[KafkaUuid, set[tuple[int, int]]] = {}
+        # By topic and partition, the high watermarks that the cluster has been told.
+        self._reported_watermarks: dict[KafkaUuid, dict[int, int]] = {}
+        # The logs that wake the loop when their high watermark changes.
         self._watched: WeakSet[PartitionLog] = WeakSet()
         # By topic and partition, the leader epoch, partition epoch and directory of the last report that had one.
-        self._told_directories: dict[KafkaUuid, dict[int, tuple[int, int, str]]] = {}
-        # The led logs whose missing replicas wait for a flush, and those that have had it, each
-        # with the partition epoch.
+        self._reported_directories: dict[KafkaUuid, dict[int, tuple[int, int, str]]] = {}
+        # A leader ends the wait of missing replicas by flushing its own log. These are the logs
+        # that still need that flush and those that have had it, each with the partition epoch.
         self._unflushed: dict[PartitionLog, int] = {}
         self._flushed: WeakKeyDictionary[PartitionLog, int] = WeakKeyDictionary()
         self.loop = SupervisedLoop("replica reports", self._send, interval_s=1.0, backoff_max_s=1.0)
@@ -73,11 +81,13 @@ class ReplicaReporter:
         logs.on_left_dir(self._log_left_dir)
 
     async def send_last(self) -> None:
-        """Tells where the logs are, and how far the led ones have got, in case their disk does not
-        return. It gives up after a moment.
+        """Sends the final report at shutdown, in case this broker's disks do not return.
+
+        It says which log dirs have the logs, and the high watermarks of the partitions that this
+        broker leads. It gives up after `_LAST_REPORT_S`.
         """
         self._changed = None
-        self._told_directories.clear()
+        self._reported_directories.clear()
         try:
             async with asyncio.timeout(_LAST_REPORT_S):
                 await self._send(is_last=True)
@@ -85,18 +95,21 @@ class ReplicaReporter:
             logger.warning("last_replica_report_failed", error=str(error))
 
     def _view_changed(self, change: ClusterChange) -> None:
+        """Forgets the topics that are gone, hidden or restored, and queues the changed ones for examination."""
         for topic in change.vacated:
             self._unsettled.pop(topic.topic_id, None)
             self._first_ends.pop(topic.topic_id, None)
-            self._told_ends.pop(topic.topic_id, None)
-            self._told_watermarks.pop(topic.topic_id, None)
-            self._told_directories.pop(topic.topic_id, None)
+            self._reported_ends.pop(topic.topic_id, None)
+            self._reported_watermarks.pop(topic.topic_id, None)
+            self._reported_directories.pop(topic.topic_id, None)
         if self._changed is not None:
-            self._changed.update(e.topic_id for e in change.hosted if self._concerns(e, change))
+            self._changed.update(
+                hosted.topic_id for hosted in change.hosted if self._concerns(hosted, change)
+            )
         self.loop.wake()
 
     def _concerns(self, topic: TopicInfo, change: ClusterChange) -> bool:
-        """Whether a change of a topic may be one of a replica here, or of one that was here and is unsettled."""
+        """Whether a topic's change may affect a replica on this broker, or an unsettled one that was here."""
         changed = change.changed_partitions.get(topic.topic_id)
         if changed is None or topic.topic_id in self._unsettled:
             return True
@@ -112,10 +125,14 @@ class ReplicaReporter:
         self.loop.wake()
 
     async def _send(self, *, is_last: bool = False) -> None:
+        """Sends the reports of the unsettled replicas, and then does some of the queued flushes.
+
+        It does nothing unless this broker is registered and alive.
+        """
         broker_epoch = self._view.broker_epoch
         if broker_epoch < 0 or not self._view.brokers[self._node_id].alive:
             return
-        self._take_changes()
+        self._unsettle_changed_topics()
         reports = self._reports(is_last=is_last)
         for start in range(0, len(reports), _BATCH_SIZE):
             await self._metadata.report_replicas(
@@ -123,11 +140,12 @@ class ReplicaReporter:
             )
         for report in reports:
             if self._view.hosted_topic(report.topic_id):
-                self._note_told(report)
+                self._note_reported(report)
         if not is_last:
             await self._flush_some()
 
     async def _flush_some(self) -> None:
+        """Flushes queued logs for up to `_FLUSHING_S`, and wakes the loop so that it reports each flush."""
         now_s = asyncio.get_running_loop().time
         until_s = now_s() + _FLUSHING_S
         while self._unflushed and now_s() < until_s:
@@ -137,27 +155,33 @@ class ReplicaReporter:
                 self._flushed[log] = partition_epoch
                 self.loop.wake()
 
-    def _note_told(self, report: ReplicaReport) -> None:
-        topic_id, number = report.topic_id, report.partition
-        if report.log_end and (told := self._told_ends.get(topic_id)) is not None:
-            told.add((number, report.leader_epoch))
+    def _note_reported(self, report: ReplicaReport) -> None:
+        """Remembers the log end, high watermark and log dir in a delivered report, so as not to repeat them."""
+        topic_id, partition = report.topic_id, report.partition
+        if report.log_end and (reported_ends := self._reported_ends.get(topic_id)) is not None:
+            reported_ends.add((partition, report.leader_epoch))
         if report.high_watermark:
-            self._told_watermarks.setdefault(topic_id, {})[number] = report.high_watermark
+            self._reported_watermarks.setdefault(topic_id, {})[partition] = report.high_watermark
         if report.directory:
             place = report.leader_epoch, report.partition_epoch, report.directory
-            self._told_directories.setdefault(topic_id, {})[number] = place
+            self._reported_directories.setdefault(topic_id, {})[partition] = place
 
     def _owes_end(self, topic: TopicInfo, info: PartitionInfo) -> bool:
-        """Whether this leader has yet to tell where a hidden log ends.
+        """Whether this broker leads a hidden topic's partition, and has yet to report where its log ends.
 
-        No audit looks at it, and its restore must notice a loss.
+        The audit does not cover hidden topics, so a restore from the trash needs this report to
+        notice a loss.
         """
         if presence_of(topic).is_audited or info.leader != self._node_id:
             return False
-        told = self._told_ends.setdefault(topic.topic_id, set())
+        told = self._reported_ends.setdefault(topic.topic_id, set())
         return (info.partition, info.leader_epoch) not in told
 
-    def _take_changes(self) -> None:
+    def _unsettle_changed_topics(self) -> None:
+        """Marks this broker's replicas of the changed topics as unsettled, and empties `_changed`.
+
+        It also forgets the `_first_ends` of their past partition epochs.
+        """
         changed, self._changed = self._changed, set()
         view = self._view
         topics = view.hosted_topics() if changed is None else map(view.hosted_topic, changed)
@@ -169,30 +193,46 @@ class ReplicaReporter:
                 self._first_ends[topic.topic_id] = {key: ends[key] for key in current}
 
     def _reports(self, *, is_last: bool) -> list[ReplicaReport]:
+        """Returns the reports of the unsettled replicas, and drops the settled ones from `_unsettled`.
+
+        Building the reports refills the queue of flushes.
+        """
         reports: list[ReplicaReport] = []
         self._unflushed = {}
         for topic_id, replicas in tuple(self._unsettled.items()):
             topic = self._view.hosted_topic(topic_id)
-            if topic and (left := [e for e in replicas if not self._is_settled(topic, e, is_last)]):
-                self._unsettled[topic_id] = left
-                reports += filter(None, (self._report(topic, info, is_last) for info in left))
+            if topic and (
+                unsettled := [
+                    each for each in replicas if not self._is_settled(topic, each, is_last)
+                ]
+            ):
+                self._unsettled[topic_id] = unsettled
+                reports += filter(None, (self._report(topic, info, is_last) for info in unsettled))
             else:
                 del self._unsettled[topic_id]
         return reports
 
     def _is_settled(self, topic: TopicInfo, info: PartitionInfo, is_last: bool) -> bool:
         """Whether there is nothing to report until the partition changes or a log dir fails."""
-        if not (presence_of(topic).has_clients or kind_of(topic.configs).is_replicated):
+        is_hidden_and_unreplicated = not (
+            presence_of(topic).has_clients or kind_of(topic.configs).is_replicated
+        )
+        if is_hidden_and_unreplicated:
             return True
-        awaits_leader = self._owes_end(topic, info) or info.leader_recovering or info.last_known_isr
+        needs_leader_report = (
+            self._owes_end(topic, info) or info.leader_recovering or info.last_known_isr
+        )
+        # Without a leader, as a leader with something to say, or while offline, it stays unsettled.
         if (
             info.leader == NO_LEADER
             or (
-                info.leader == self._node_id and (awaits_leader or info.missing_replicas or is_last)
+                info.leader == self._node_id
+                and (needs_leader_report or info.missing_replicas or is_last)
             )
             or self._node_id in info.offline_replicas
         ):
             return False
+        # What is left to check is that the log is here, and that its log dir has been reported.
         try:
             log = self._logs.log_of(partition := topic.id_of(info.partition))
             return self._logs.has(partition) if log is None else self._is_recorded(info, log)
@@ -200,17 +240,26 @@ class ReplicaReporter:
             return False
 
     def _is_recorded(self, info: PartitionInfo, log: PartitionLog) -> bool:
-        """Whether the cluster has been told where a log is.
+        """Whether the metadata service knows, or has been told, which log dir has the log.
 
-        Having told it is enough, so that a service which drops the fact is not told without end.
+        One report in the current epochs is enough, so that a service which ignores the log dir is
+        not told without end.
         """
         directory = str(log.directory_id)
-        told = self._told_directories.get(log.topic_id_partition.topic_id, {}).get(info.partition)
+        told = self._reported_directories.get(log.topic_id_partition.topic_id, {}).get(
+            info.partition
+        )
         is_told = told == (info.leader_epoch, info.partition_epoch, directory)
         return is_told or info.directories.get(self._node_id) == directory
 
     def _report(self, topic: TopicInfo, info: PartitionInfo, is_last: bool) -> ReplicaReport | None:
-        report = partial(
+        """Returns the report for one replica, or None if there is nothing new to say.
+
+        A log that is erased or missing, or has gone offline or come back, is reported as only that.
+        Otherwise the report has whatever is due of the log dir, the high watermark, the flush and
+        `_report_log`'s facts.
+        """
+        make_report = partial(
             ReplicaReport,
             topic_id=topic.topic_id,
             partition=info.partition,
@@ -221,34 +270,36 @@ class ReplicaReporter:
         is_replicated = kind_of(topic.configs).is_replicated
         if is_replicated and (directory := info.directories.get(self._node_id)):
             if self._logs.is_given_up_for_space(partition):
-                return report(offline=True, is_erased=True)
+                return make_report(offline=True, is_erased=True)
             if self._logs.lacks(partition, directory):
                 if self._node_id in info.missing_replicas:
                     return None
                 logger.warning("log_missing", partition=str(partition), directory_id=directory)
-                return report(offline=True, is_missing=True)
+                return make_report(offline=True, is_missing=True)
         try:
             log = self._logs.log_of(partition)
             offline = log is None and not any(online for *_, online in self._logs.log_dir_states())
         except LogStorageError:
             log, offline = None, True
         if offline != (self._node_id in info.offline_replicas):
-            return report(offline=offline)
+            return make_report(offline=offline)
         if log is None:
             return None
         if is_replicated and not self._is_recorded(info, log):
-            report = partial(report, directory=str(log.directory_id))
+            make_report = partial(make_report, directory=str(log.directory_id))
         if is_replicated and self._owes_watermark(info, log, is_last):
-            report = partial(report, high_watermark=log.high_watermark)
-        report = partial(report, is_flushed=self._has_flushed(info, log))
-        bare = report()
-        has_news = bare.directory or bare.high_watermark or bare.is_flushed
-        return self._report_log(topic, info, log, report) or (bare if has_news else None)
+            make_report = partial(make_report, high_watermark=log.high_watermark)
+        make_report = partial(make_report, is_flushed=self._has_flushed(info, log))
+        basic_report = make_report()
+        has_news = basic_report.directory or basic_report.high_watermark or basic_report.is_flushed
+        return self._report_log(topic, info, log, make_report) or (
+            basic_report if has_news else None
+        )
 
     def _has_flushed(self, info: PartitionInfo, log: PartitionLog) -> bool:
-        """Whether this leader has made the flush for which missing replicas wait.
+        """Whether this broker leads the partition, and has flushed its log since replicas went missing.
 
-        If it has yet to, the flush is queued.
+        The missing replicas wait for that flush. If it is still due, this queues it.
         """
         if info.leader != self._node_id or not info.missing_replicas:
             return False
@@ -258,16 +309,20 @@ class ReplicaReporter:
         return True
 
     def _owes_watermark(self, info: PartitionInfo, log: PartitionLog, is_last: bool) -> bool:
-        """Whether this leader must tell how far it has committed.
+        """Whether this broker leads the partition and must report its high watermark.
 
-        That shows whether a former ISR member can stand in for its log.
+        It must at shutdown and while there is a `last_known_isr`, because the high watermark shows
+        whether a former ISR member can stand in for this log. In the second case, this also makes
+        the next commit wake the loop.
         """
         if info.leader != self._node_id or info.leader_recovering:
             return False
         if info.last_known_isr and log not in self._watched:
             self._watched.add(log)
             self._wake_at_commit(log, log.high_watermark)
-        told = self._told_watermarks.get(log.topic_id_partition.topic_id, {}).get(info.partition, 0)
+        told = self._reported_watermarks.get(log.topic_id_partition.topic_id, {}).get(
+            info.partition, 0
+        )
         return (is_last or bool(info.last_known_isr)) and log.high_watermark != told
 
     def _wake_at_commit(self, log: PartitionLog, high_watermark: int) -> None:
@@ -282,25 +337,35 @@ class ReplicaReporter:
         topic: TopicInfo,
         info: PartitionInfo,
         log: PartitionLog,
-        report: partial[ReplicaReport],
+        make_report: partial[ReplicaReport],
     ) -> ReplicaReport | None:
+        """Returns a report with what an election or a restore needs to know of the log, or None.
+
+        - Without a leader, each replica reports its log end.
+        - A recovering leader reports where it resumes, once its log is checked and flushed far
+          enough.
+        - The leader of a hidden topic reports its log end, once all records are committed.
+        - A leader reports when it has committed records that the members of `last_known_isr` lack.
+
+        `make_report` builds the report, and already has its other fields.
+        """
         if info.leader == NO_LEADER:
             end = read_log_end(log)
-            return None if info.log_ends.get(self._node_id) == end else report(log_end=end)
+            return None if info.log_ends.get(self._node_id) == end else make_report(log_end=end)
         if info.leader == self._node_id and info.leader_recovering:
             is_checked = log.checked_epoch == info.leader_epoch
             if not is_checked or log.recovery_point < info.min_resume_offset:
                 return None
             end_offset, skipped = log.log_end_offset, log.losses.skipped
-            count = len(skipped) if skipped.stop == end_offset else 0
-            return report(resume_offset=end_offset, skipped_offsets=count)
+            skipped_count = len(skipped) if skipped.stop == end_offset else 0
+            return make_report(resume_offset=end_offset, skipped_offsets=skipped_count)
         if self._owes_end(topic, info) and log.high_watermark == log.log_end_offset:
-            return report(log_end=read_log_end(log))
+            return make_report(log_end=read_log_end(log))
         if info.leader == self._node_id and info.last_known_isr:
             ends = self._first_ends.setdefault(topic.topic_id, {})
             first_end = ends.setdefault(_state_key(info), log.log_end_offset)
             if log.high_watermark > first_end:
-                return report(committed_without_last_known_isr=True)
+                return make_report(committed_without_last_known_isr=True)
         return None
 
 

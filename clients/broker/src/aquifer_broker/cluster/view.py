@@ -22,7 +22,8 @@ class ClusterChange:
 
     Attributes:
         missed_broker: A broker has registered and been removed without appearing in the view.
-        changed_partitions: By topic id, the new states in those `topics` of which nothing else has changed.
+        changed_partitions: By topic id, the partitions' new states, for those `topics` in which only
+            partitions have changed.
         deleted_topics: The topics that clients no longer see, whether they are gone or hidden.
         hidden_topics: The hidden topics that are new or have changed.
         unhidden_topics: The topics that are no longer hidden, because they are restored or gone.
@@ -59,12 +60,12 @@ class ClusterView:
     Attributes:
         broker_epoch: The epoch of this process's registration. It is -1 until the view contains it,
             and until then the roles in the view are those of the previous process.
-        is_replaced: Whether another process has registered with this one's id since it did.
+        is_replaced: Whether another process has taken over this process's registration.
         is_draining: Whether this process has withdrawn or left, and others serve diskless topics
             instead.
         wal_epoch: The epoch for new WAL files.
         wal_floor: Leaders refuse batches from WAL files up to this epoch. It never decreases.
-        trash: Which topics have a trash. A change of it counts as one of the defaults.
+        trash: The rules that say which topics have a trash. A change sets `defaults_changed`.
     """
 
     def __init__(self, incarnation: str | None = None) -> None:
@@ -164,21 +165,28 @@ class ClusterView:
         return is_ignored or all(map(self._topics_by_id.__contains__, update.changed_partitions))
 
     def apply(self, update: ClusterUpdate) -> ClusterChange:
-        """Applies an update for which `can_apply` holds. A delta that is not newer is ignored."""
+        """Applies an update for which `can_apply` holds, and returns what has changed.
+
+        It calls the listeners if anything has changed, and wakes `wait_until`. Of a delta that is
+        not newer than the view, only the WAL epoch, the WAL floor and the trash rules apply.
+        """
         self.wal_epoch = max(self.wal_epoch, update.wal_epoch)
         self.wal_floor = max(self.wal_floor, update.wal_floor)
-        has_new_rules = update.trash not in (None, self.trash)
+        has_new_trash_rules = update.trash not in (None, self.trash)
         self.trash = update.trash or self.trash
         if not update.is_snapshot and update.version <= self.version:
-            if not has_new_rules:
+            if not has_new_trash_rules:
                 return ClusterChange(version=self.version)
+            # Go on with an empty update, so that the listeners hear of the new rules.
             update = ClusterUpdate(version=self.version)
         changed, deleted = self._apply_topics(update)
         hidden, unhidden = self._apply_hidden(update)
+        # A broker epoch is the version of its registration. If a removed broker's is newer than
+        # the view, and the update spans several versions, that broker came and went unseen.
         missed_broker = 0 < self.version < min(update.removed_broker_epoch, update.version - 1)
         brokers_changed = self._apply_brokers(update) or missed_broker
         configs_changed = self._apply_broker_configs(update)
-        defaults_changed = has_new_rules or update.defaults not in ((), self.defaults)
+        defaults_changed = has_new_trash_rules or update.defaults not in ((), self.defaults)
         self.defaults = update.defaults or self.defaults
         self.version = update.version
         if update.cluster_id is not None:
@@ -195,8 +203,8 @@ class ClusterView:
             hidden_topics=tuple(hidden),
             unhidden_topics=tuple(unhidden),
         )
-        has_topics = changed or deleted or hidden or unhidden
-        if has_topics or brokers_changed or configs_changed or defaults_changed:
+        topics_changed = changed or deleted or hidden or unhidden
+        if topics_changed or brokers_changed or configs_changed or defaults_changed:
             for listener in tuple(self._listeners):
                 listener(change)
         waiters, self._waiters = self._waiters, []
@@ -206,6 +214,7 @@ class ClusterView:
         return change
 
     def _apply_topics(self, update: ClusterUpdate) -> tuple[list[TopicInfo], list[TopicInfo]]:
+        """Updates the visible topics, and returns the new or changed ones and the deleted ones."""
         gone_ids = set(update.deleted_topic_ids)
         if update.is_snapshot:
             gone_ids |= self._topics_by_id.keys() - {topic.topic_id for topic in update.topics}
@@ -226,16 +235,24 @@ class ClusterView:
         return changed, deleted
 
     def _apply_hidden(self, update: ClusterUpdate) -> tuple[list[TopicInfo], list[TopicInfo]]:
+        """Updates the hidden topics, and returns the new or changed ones and those that have left the trash.
+
+        A topic leaves the trash if the update deletes it or makes it visible, or if a snapshot
+        lacks it.
+        """
         changed = [t for t in update.hidden_topics if self._hidden.get(t.topic_id) != t]
-        named = [*update.deleted_topic_ids, *(topic.topic_id for topic in update.topics)]
-        staying = {topic.topic_id for topic in update.hidden_topics}
-        left = [
+        deleted_or_visible = [
+            *update.deleted_topic_ids,
+            *(topic.topic_id for topic in update.topics),
+        ]
+        still_hidden = {topic.topic_id for topic in update.hidden_topics}
+        unhidden = [
             self._hidden.pop(topic_id)
-            for topic_id in (list(self._hidden) if update.is_snapshot else named)
-            if topic_id in self._hidden and topic_id not in staying
+            for topic_id in (list(self._hidden) if update.is_snapshot else deleted_or_visible)
+            if topic_id in self._hidden and topic_id not in still_hidden
         ]
         self._hidden |= {topic.topic_id: topic for topic in changed}
-        return changed, left
+        return changed, unhidden
 
     def _forget(self, topic_ids: Iterable[KafkaUuid]) -> Iterable[TopicInfo]:
         for topic_id in topic_ids:
@@ -245,12 +262,14 @@ class ClusterView:
                 yield topic
 
     def _apply_brokers(self, update: ClusterUpdate) -> bool:
+        """Updates the brokers and this process's own status, and returns whether any broker has changed."""
         brokers = {} if update.is_snapshot else dict(self._brokers)
         brokers.update({broker.broker_id: broker for broker in update.brokers})
         for broker_id in update.removed_broker_ids:
             brokers.pop(broker_id, None)
         for broker in self._brokers.values():
-            # Removal only means that its lease has ended; it will register again.
+            # If this process is a stateless broker, its removal only means that its lease has
+            # ended. It will register again, so it stays in the view as dead.
             if broker.is_stateless and broker.incarnation == self._incarnation:
                 brokers.setdefault(broker.broker_id, replace(broker, alive=False))
         changed = brokers != self._brokers
@@ -261,13 +280,21 @@ class ClusterView:
             has_registered = self.is_replaced or self.broker_epoch >= 0
             self.broker_epoch = next((broker.broker_epoch for broker in own), -1)
             self.is_replaced = has_registered and self.broker_epoch < 0
-            others = {broker.incarnation for broker in serving(brokers.values(), coordinated=False)}
+            serving_incarnations = {
+                broker.incarnation for broker in serving(brokers.values(), coordinated=False)
+            }
             self.is_draining = (
-                self.broker_epoch >= 0 and bool(others) and self._incarnation not in others
+                self.broker_epoch >= 0
+                and bool(serving_incarnations)
+                and self._incarnation not in serving_incarnations
             )
         return changed
 
     def _apply_broker_configs(self, update: ClusterUpdate) -> bool:
+        """Updates the dynamic settings, and returns whether they have changed.
+
+        The update replaces the settings of each broker that it names. An empty set removes them.
+        """
         if not (update.is_snapshot or update.broker_configs):
             return False
         merged = {**({} if update.is_snapshot else self._broker_configs), **update.broker_configs}

@@ -22,7 +22,11 @@ def zone_of(client_id: str | None) -> str | None:
 
 
 def named_rack(marked: str, racks: Iterable[str]) -> str | None:
-    """The longest rack that a result of `zone_of` starts with, up to a separator."""
+    """Returns the rack that a client names, or None, with a warning, if no broker has that rack.
+
+    `marked` is what follows `diskless_az=` in the `client.id`, and may have a framework's suffix.
+    The longest rack wins that is a prefix of it and is not followed by a letter or digit.
+    """
     matching = (
         rack
         for rack in racks

@@ -171,8 +171,10 @@ class BrokerConfig:
         return () if self.is_stateless else self.log_dirs
 
     def static_topic_defaults(self) -> dict[str, str]:
-        """The topic defaults that this broker's file sets, together with `creation_defaults` and
-        the settings that a link compares.
+        """Returns the settings that this broker states in its registration, as text.
+
+        They are the topic defaults that its file sets, `creation_defaults`, and `CLIENT_SETTINGS`,
+        which a link compares with its source cluster's.
         """
         stated = {key: value for key, value in self.properties.items() if key in DEFAULT_PROPERTIES}
         for key in CLIENT_SETTINGS:
@@ -196,6 +198,7 @@ class BrokerConfig:
         return self._plugin_configs(METADATA_PREFIX, cluster_id)
 
     def _plugin_configs(self, prefix: str, cluster_id: str) -> dict[str, str]:
+        """Returns the properties that start with `prefix`, and the three that every plugin gets."""
         given = {key: value for key, value in self.properties.items() if key.startswith(prefix)}
         return {
             "broker.id": str(self.node_id),
@@ -216,7 +219,10 @@ def is_known_key(key: str) -> bool:
 
 
 def _broker_listeners(key: str, values: Mapping[str, Any]) -> tuple[Listener, ...]:
-    """Listeners without those of Kafka's controller, whose job the metadata service does."""
+    """Parses the listeners in the setting `key`, and drops those of Kafka's controller.
+
+    The metadata service does the controller's job.
+    """
     controller = {name.upper() for name in values["controller.listener.names"]}
     listeners = tuple(
         listener
@@ -261,7 +267,7 @@ def _check_groups(values: Mapping[str, Any]) -> None:
 
 
 def _check_fetch_wait(values: Mapping[str, Any]) -> None:
-    """A longer wait would drop an idle follower from the ISR, or make its fetches time out."""
+    """Refuses a fetch wait so long that an idle follower would leave the ISR, or its fetches time out."""
     key = "replica.fetch.wait.max.ms"
     lag_ms, timeout_ms = values["replica.lag.time.max.ms"], values["replica.socket.timeout.ms"]
     if values[key] > lag_ms or values[key] >= timeout_ms:
@@ -274,15 +280,19 @@ def _check_fetch_wait(values: Mapping[str, Any]) -> None:
 
 
 def _check_remote(values: Mapping[str, Any]) -> None:
+    """Checks that, with remote storage on, the broker and the manager have addresses for each other."""
     if not values["remote.log.storage.enable"]:
         return
-    key, advertised = "aquifer.broker.log.service.listener", "aquifer.broker.log.service.advertised"
+    key, advertised_key = (
+        "aquifer.broker.log.service.listener",
+        "aquifer.broker.log.service.advertised",
+    )
     host, _ = parse_host_port(key, values[key])
-    if host in ("", *_EVERYWHERE) and not values[advertised]:
+    if host in ("", *_EVERYWHERE) and not values[advertised_key]:
         raise refusal(
             key,
             values[key],
-            f"the manager cannot connect to that address; also set {advertised} to one that it can reach",
+            f"the manager cannot connect to that address; also set {advertised_key} to one that it can reach",
         )
     if not values["aquifer.manager.endpoints"]:
         raise missing_setting(

@@ -1,4 +1,4 @@
-"""Applies the rule for ports beyond loopback to a broker node."""
+"""Refuses to open an unsecured port to other hosts, unless the operator has declared the network private."""
 
 from urllib.parse import urlsplit
 
@@ -13,11 +13,15 @@ from aquifer_broker.config.suite_tls import check_log_service
 
 
 def check_exposure(config: BrokerConfig) -> None:
-    """Checks every port that the broker would open. Workers and the extra port for other brokers use the same hosts.
+    """Checks every port that the broker would open.
+
+    Worker processes and the extra inter-broker port use the listeners' hosts, so they need no check
+    of their own.
 
     Raises:
-        InvalidConfigurationError: Other hosts could use a port without TLS and a login, and the network is not
-            stated to be private. Or the file is meant for several hosts, and names no listener.
+        InvalidConfigurationError: Other hosts could use a port without TLS and a login, and the
+            network is not stated to be private. Or the file is meant for several hosts, and names
+            no listener.
     """
     if "listeners" not in config.properties:
         _check_default_listener(config)
@@ -39,9 +43,10 @@ def check_exposure(config: BrokerConfig) -> None:
 
 
 def _check_default_listener(config: BrokerConfig) -> None:
-    """Kafka's default is every interface.
+    """Refuses a configuration that sets no `listeners` but is evidently meant for several hosts.
 
-    A file that relies on that would register an address at which nobody finds this broker.
+    Kafka's default listener is on every interface, but Aquifer's is on loopback. A file that relies
+    on Kafka's default would register an address at which nobody finds this broker.
     """
     [listener], [advertised] = config.listeners, config.advertised_listeners
     if not is_loopback(advertised.host):
@@ -63,6 +68,7 @@ def _is_remote(endpoint: str) -> bool:
 
 
 def _check_signing_keys(security: ListenerSecurity) -> None:
+    """Refuses to fetch OAuth signing keys from another host over plain HTTP, unless the network is private."""
     url = urlsplit(security.oauth.keys.url if security.oauth else "")
     if url.scheme == "http" and not is_loopback(url.hostname or ""):
         require_private_network(

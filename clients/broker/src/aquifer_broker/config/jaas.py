@@ -40,6 +40,10 @@ def parse_jaas(text: str, mechanism: str) -> dict[str, str]:
 
 
 def _check_name(number: int, name: str, mechanism: str) -> None:
+    """Raises `ValueError` unless the mechanism supports the option `name`.
+
+    The error gives the option's position, `number`, because it must not quote the setting.
+    """
     is_user = mechanism == "PLAIN" and name.startswith("user_") and name != "user_"
     if mechanism == "OAUTHBEARER":
         if not _OAUTH_OPTION.fullmatch(name):

@@ -50,7 +50,9 @@ def _parse(key: str, text: str) -> Listener:
 def parse_protocol_map(
     key: str, texts: Sequence[str], listeners: Sequence[Listener]
 ) -> dict[str, str]:
-    """Security protocol by listener name; names of a protocol mean that protocol.
+    """Returns each listener's security protocol, from the `NAME:PROTOCOL` entries in `texts`.
+
+    A listener that is named after a protocol needs no entry.
 
     Raises:
         InvalidConfigurationError: An entry is malformed, or a listener has no supported protocol.

@@ -53,19 +53,22 @@ class OAuthSettings:
 def parse_oauth(
     prefix: str, properties: Mapping[str, str], jaas: Mapping[str, str]
 ) -> OAuthSettings:
-    """The settings of the listener with that prefix; the key with the longest prefix applies.
+    """Returns the OAUTHBEARER settings of the listener whose keys start with `prefix`.
+
+    A key for the listener and the mechanism wins over one for the listener, and that over the
+    broker-wide key. `jaas` has the options of the listener's login module.
 
     Raises:
         InvalidConfigurationError: Names the key and the remedy.
     """
 
-    def given(name: str) -> str:
+    def effective_key(name: str) -> str:
         forms = (f"{prefix}oauthbearer.{name}", prefix + name)
         return next((form for form in forms if form in properties), name)
 
     values = {
         definition.name: definition.parse(properties[key], key)
-        if (key := given(definition.name)) in properties
+        if (key := effective_key(definition.name)) in properties
         else definition.default
         for definition in oauth_keys.OAUTH_DEFINITIONS
     }
@@ -76,7 +79,7 @@ def parse_oauth(
         raise _missing(oauth_keys.JWKS_URL, "set it to the `jwks_uri` of the identity provider")
     if not _is_usable(values[oauth_keys.JWKS_URL]):
         raise refusal(
-            given(oauth_keys.JWKS_URL),
+            effective_key(oauth_keys.JWKS_URL),
             values[oauth_keys.JWKS_URL],
             "expected https://HOST/PATH without a user name, or file:///PATH",
         )
@@ -100,6 +103,7 @@ def is_login_key(key: str) -> bool:
 
 
 def _is_usable(url: str) -> bool:
+    """Whether `url` is a local `file:` URL, or an HTTP(S) URL with a host and without a user name."""
     try:
         parts = urlsplit(url)
         if parts.scheme == "file":

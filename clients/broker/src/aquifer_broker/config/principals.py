@@ -33,6 +33,7 @@ class PrincipalMapper:
             match = _RULE.match(rest)
             if match is None:
                 raise ValueError(f"{label} must be DEFAULT or RULE:pattern/replacement/[LU]")
+            # DEFAULT has no pattern, and maps the whole subject to itself.
             pattern, replacement, case = (
                 ("(?s).+", "$0", "") if match[1] is None else match.groups()
             )
@@ -73,9 +74,13 @@ def _attribute(attribute: Any) -> str:
 
 
 def _compile(pattern: str, replacement: str) -> tuple[re.Pattern[str], str]:
-    """Translates Java's syntax for groups and references."""
+    """Translates a rule from Java's syntax for named groups and `$` references to Python's.
+
+    It returns the compiled pattern and the replacement template.
+    """
 
     def reference(match: re.Match[str]) -> str:
+        # The match is an escaped character (group 1), `$n` (group 2) or `${name}` (group 3).
         return match[1].replace("\\", r"\\") if match[1] else rf"\g<{match[2] or match[3]}>"
 
     # Python only warns of Java's nested character classes, and would match them differently.

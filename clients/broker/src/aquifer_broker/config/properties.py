@@ -19,7 +19,10 @@ _SECRET_NAME: Final = re.compile(r"(password|secret\.key|secret|jaas\.config)(?=
 
 
 def load_broker_config(path: Path, overrides: Iterable[str] = ()) -> BrokerConfig:
-    """Reads and validates a file, with `key=value` overrides applied and the placeholders of config providers replaced.
+    """Reads and validates a properties file.
+
+    The `key=value` overrides are applied, and the placeholders of config providers are replaced
+    with their values.
 
     Raises:
         InvalidConfigurationError: Names the cause, and the line if the value came from the file.
@@ -36,7 +39,7 @@ def load_broker_config(path: Path, overrides: Iterable[str] = ()) -> BrokerConfi
     except InvalidConfigurationError as error:
         key, message, metadata = error.metadata.get("key", ""), error.message, error.metadata
         if key in resolved and resolved[key] != written[key]:
-            # A provided value may be a secret.
+            # A provider's value may be a secret, so the error shows the placeholder instead.
             message = message.replace(repr(quotable(resolved[key])), repr(quotable(written[key])))
             metadata = {"key": key}
         lines = {name: line for line, name, _ in entries if name not in overridden}
@@ -67,6 +70,7 @@ def parse_override(text: str) -> tuple[str, str]:
 
 
 def _read(path: Path) -> Iterator[tuple[int, str, str]]:
+    """Yields the line number, key and trimmed value of each entry, and refuses evident mistakes."""
     try:
         for line, entry in iter_properties(decode_edited_text(path.read_bytes())):
             if problem := _find_mistake(entry):
@@ -77,7 +81,10 @@ def _read(path: Path) -> Iterator[tuple[int, str, str]]:
 
 
 def _shown_key(line: int, key: str, value: str) -> str:
-    """Renames an unknown key, which is logged, if it may hold a secret whose `=` is missing."""
+    """Returns the key, with any part hidden that may be a secret.
+
+    Unknown keys are logged, and a line whose `=` is missing makes its secret part of the key.
+    """
     if is_provider_key(key) or (value and is_known_key(key)):
         return key
     if value or is_known_key(key) or _PROPERTY_NAME.fullmatch(key):
@@ -91,7 +98,11 @@ def _up_to_secret(key: str) -> str:
 
 
 def _find_mistake(entry: KeyValue) -> str | None:
-    """Finds valid Java syntax that does not mean what its author intended. Never quotes a value."""
+    """Returns a message if an entry is valid Java syntax but cannot mean what its author intended.
+
+    Examples are a shell's `export key=value`, and a known key with quotes, capitals or invisible
+    characters. The message never quotes a value.
+    """
     key, value = entry.key, entry.value
     if not (is_known_key(key) or is_provider_key(key)):
         written = value.partition("=")[0] if key in ("export", "set") else key

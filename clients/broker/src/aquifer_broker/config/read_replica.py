@@ -56,11 +56,13 @@ def with_read_replica_settings(properties: Mapping[str, str]) -> Mapping[str, st
 
 
 def _check_pattern(pattern: str) -> None:
+    """Refuses a topic pattern that is empty or invalid, or that looks like a list of names."""
     example = "give a regular expression for whole names, such as orders|logs-.*"
     try:
         re.compile(pattern)
     except re.error as error:
         raise refusal(REPLICA_TOPICS, pattern, f"{error}; {example}") from None
-    # No name has a comma or a space, so a list would silently match nothing.
+    # No topic name has a comma or a space, so a list would silently match nothing. The comma of a
+    # repetition such as {1,3} is allowed.
     if not pattern or re.search(r"[,\s]", re.sub(r"\{\d*,\d*\}", "", pattern)):
         raise refusal(REPLICA_TOPICS, pattern, example)

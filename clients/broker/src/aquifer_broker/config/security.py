@@ -1,4 +1,8 @@
-"""Validates the security settings of the Kafka listeners. One that cannot be honoured is an error."""
+"""Validates the security settings of the Kafka listeners. A setting that cannot be honoured is an error.
+
+`properties` are the texts in the file, and `values` the parsed settings with their defaults.
+`protocols` maps each listener's name to its security protocol.
+"""
 
 import difflib
 import re
@@ -108,7 +112,10 @@ def parse_security(
     protocols: Mapping[str, str],
     unknown_keys: Iterable[str],
 ) -> SecurityConfig:
-    """Resolves the settings of each listener in `protocols`.
+    """Resolves each listener's security settings, and chooses the inter-broker listener.
+
+    That is the one that `inter.broker.listener.name` names, or else the first with
+    `security.inter.broker.protocol`, or else the first.
 
     Raises:
         InvalidConfigurationError: Names the key and the remedy, and never a secret.
@@ -154,30 +161,39 @@ def _check_supported(
     protocols: Mapping[str, str],
     unknown: set[str],
 ) -> None:
-    """Refuses security settings that the broker would ignore.
+    """Refuses security settings that the broker would ignore, such as misspelt or unsupported ones.
 
-    TLS and SASL keys matter only if some listener uses that layer.
+    `unknown` has the keys that the broker does not know. TLS and SASL keys matter only if some
+    listener uses that layer.
     """
-    layers = {part.lower() for protocol in protocols.values() for part in protocol.split("_")}
-    layers.discard("plaintext")
+    # The layers are "ssl" and "sasl".
+    layers_in_use = {
+        part.lower() for protocol in protocols.values() for part in protocol.split("_")
+    }
+    layers_in_use.discard("plaintext")
     controller_names = values["controller.listener.names"]
-    controllers = tuple(f"listener.name.{name.lower()}." for name in controller_names)
+    controller_prefixes = tuple(f"listener.name.{name.lower()}." for name in controller_names)
     for key, value in properties.items():
         lowered = key.lower()
-        if not value or lowered.startswith(controllers) or _HARMLESS.search(key):
+        if not value or lowered.startswith(controller_prefixes) or _HARMLESS.search(key):
             continue
-        if layers and listener_of(key) not in (None, *protocols):
+        if layers_in_use and listener_of(key) not in (None, *protocols):
             raise invalid_setting(key, f"the listeners are {', '.join(protocols).lower()}")
-        if "sasl" in layers and re.fullmatch(r"(listener\.name\.[^.]+\.)?sasl\.jaas\.config", key):
+        if "sasl" in layers_in_use and re.fullmatch(
+            r"(listener\.name\.[^.]+\.)?sasl\.jaas\.config", key
+        ):
             raise invalid_setting(
                 key, "rename it to listener.name.<listener>.<mechanism>.sasl.jaas.config"
             )
         if key not in unknown:
             continue
-        if meant := difflib.get_close_matches(lowered, _SWITCHES, cutoff=0.9):
-            raise invalid_setting(key, f"rename it to {meant[0]}")
+        if close_matches := difflib.get_close_matches(lowered, _SWITCHES, cutoff=0.9):
+            raise invalid_setting(key, f"rename it to {close_matches[0]}")
+        # A key belongs to a layer if that is one of its first two words after any listener prefix.
         words = re.sub(r"^listener\.name\.[^.]+\.", "", lowered).split(".")
-        if (layers & set(words[:2]) and words[0] != "zookeeper") or _UNSUPPORTED.search(lowered):
+        if (layers_in_use & set(words[:2]) and words[0] != "zookeeper") or _UNSUPPORTED.search(
+            lowered
+        ):
             raise invalid_setting(
                 key,
                 "this security setting is not supported; correct or remove it (docs/secure/kafka-security.md)",
@@ -187,10 +203,11 @@ def _check_supported(
 def _listener(
     name: str, protocol: str, properties: Mapping[str, str], shared: Mapping[str, Any]
 ) -> ListenerSecurity:
+    """Returns a listener's checked settings: the broker-wide `shared` values with its own overrides."""
     prefix = f"listener.name.{name.lower()}."
     values = dict(shared)
     if protocol == "SASL_SSL":
-        values["ssl.client.auth"] = "none"  # KIP-684
+        values["ssl.client.auth"] = "none"  # Only the listener's own key counts (KIP-684).
     for definition in LISTENER_DEFINITIONS:
         if (key := prefix + definition.name) in properties:
             values[definition.name] = definition.parse(properties[key], key)
@@ -234,6 +251,10 @@ def _listener(
 def _check_tls(
     values: Mapping[str, Any], invalid: Callable[[str, str], Exception]
 ) -> PrincipalMapper:
+    """Checks a TLS listener's store types and protocols, and returns its principal mapper.
+
+    `invalid` makes the error from a key and a remedy.
+    """
     for key in ("ssl.keystore.type", "ssl.truststore.type"):
         if values[key].upper() not in ("PEM", "PKCS12", "JKS", "JCEKS"):
             raise invalid(key, "use a PEM, PKCS12 or JKS store, and set the type to that")
@@ -248,6 +269,10 @@ def _check_tls(
 def _jaas(
     prefix: str, mechanism: str, properties: Mapping[str, str], *, has_file: bool
 ) -> dict[str, str]:
+    """Returns the options in a mechanism's `sasl.jaas.config`, on the listener whose keys have `prefix`.
+
+    PLAIN must have options unless the listener has a users file (`has_file`).
+    """
     key = f"{prefix}{mechanism.lower()}.sasl.jaas.config"
     try:
         options = parse_jaas(properties[key], mechanism) if key in properties else {}
@@ -261,6 +286,11 @@ def _jaas(
 
 
 def _inter_broker_mechanism(listener: ListenerSecurity) -> str | None:
+    """Returns the SASL mechanism with which brokers log in on `listener`; None if it has no SASL.
+
+    The default is the first enabled mechanism other than OAUTHBEARER. The brokers' login must be
+    given in exactly one way: as a user's name in a setting, or in the JAAS line.
+    """
     if not listener.jaas:
         return None
     key = "sasl.mechanism.inter.broker.protocol"

@@ -13,8 +13,13 @@ WORKERS: Final = "aquifer.broker.workers"
 
 
 def check_stateless(values: Mapping[str, Any], given: Mapping[str, str]) -> None:
-    """Raises `InvalidConfigurationError` for a setting that a stateless broker needs or cannot
-    honour, or that only it can.
+    """Checks the settings that depend on whether the broker is stateless.
+
+    `values` are the parsed settings, and `given` the texts in the file.
+
+    Raises:
+        InvalidConfigurationError: A stateless broker has an id or lacks remote storage, or a broker
+            with a disk has several workers.
     """
     if not values[STATELESS]:
         if values[WORKERS] > 1:

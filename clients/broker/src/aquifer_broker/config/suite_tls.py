@@ -31,7 +31,9 @@ _SECURITY_PREFIXES: Final = ("aquifer.tls", "aquifer.token", "aquifer.auth")
 
 
 def check_tls(values: Mapping[str, Any], given: Collection[str]) -> None:
-    """Checks that the given keys can take effect.
+    """Checks that each TLS and credential setting has the other settings that it needs to take effect.
+
+    `values` has all settings with their defaults, and `given` the keys in the file.
 
     Raises:
         InvalidConfigurationError: a security key is unknown or needs another one.
@@ -77,7 +79,7 @@ def client_settings(values: Mapping[str, Any]) -> GrpcClientSettings:
 
 
 def server_settings(values: Mapping[str, Any], listen: str) -> GrpcServerSettings:
-    """Settings of BrokerLogService."""
+    """Returns the settings of the broker's gRPC server, BrokerLogService, which managers call."""
     tls = auth = None
     if values[_CERTIFICATE]:
         tls = TlsServerSettings(
@@ -87,7 +89,8 @@ def server_settings(values: Mapping[str, Any], listen: str) -> GrpcServerSetting
         )
     if values[_IDENTITIES]:
         auth = AuthSettings(identities_file=Path(values[_IDENTITIES]), enforce=values[_ENFORCE])
-    # Only managers connect, and the descriptors are needed for logs and Kafka clients.
+    # Only managers connect, so it gets a small share of the file descriptors, which are needed for
+    # logs and Kafka clients.
     connections = min(_MAX_CONNECTIONS, open_files_limit() // 16)
     return GrpcServerSettings(listen=listen, tls=tls, auth=auth, max_connections=connections)
 

@@ -45,20 +45,27 @@ def validate_topic_configs(
     wal_available: bool = True,
     before: Mapping[str, str] | None = None,
 ) -> LogConfig:
-    """Runs `check_topic_configs` with this broker's defaults; a value of None counts as unset.
+    """Validates a topic's configs, and returns them combined with this broker's `defaults`.
+
+    It logs a warning for each newly set config that has no effect.
+
+    Args:
+        configs: A value of None counts as unset.
+        before: The topic's configs before this change; None for a new topic.
 
     Raises:
-        InvalidConfigurationError: A key is unknown, or a value or combination is invalid or too large.
+        InvalidConfigurationError: A key is unknown, or a value or combination is invalid or too
+            large.
     """
     given = {key: value for key, value in configs.items() if value is not None}
     if before is None:
         check_not_internal(given)
         given = dict(with_diskless_default(given))
-    values = {
+    default_values = {
         field.name.replace("_", "."): getattr(defaults, field.name) for field in fields(defaults)
     }
     check_config_sizes(given, before)
-    check_topic_configs(given, before=before, defaults=values)
+    check_topic_configs(given, before=before, defaults=default_values)
     config = parse_log_config(given | implied_configs(given, before), defaults)
     if config.remote_storage_enable and not remote_storage_available:
         raise refusal(
@@ -93,20 +100,23 @@ def check_not_internal(given: Mapping[str, str | None]) -> None:
 def effective_log_config(
     configs: Mapping[str, str], defaults: LogConfig, of_cluster: Sequence[ClusterDefault] = ()
 ) -> LogConfig:
-    """The configuration of a topic's logs.
+    """Returns the configuration of a topic's logs, from its stored `configs` and the broker's `defaults`.
 
-    Never raises, so stored configs cannot keep a log closed.
+    It never raises, so stored configs cannot keep a log closed. Instead it falls back, with a
+    warning:
 
-    An invalid value falls back to its default. A topic that sets both compaction and tiering is not
-    tiered, unless it is coordinated. If only the broker's default asks for compaction, the topic
-    stays tiered, because its remote data would otherwise be lost. Each case logs a warning. A
-    fallback never deletes what the topic may be meant to keep: it pauses expiration instead. So
-    does a default that is disputed, or that this broker does not share with the cluster, as before
-    it registers.
+    - An invalid value falls back to its default.
+    - A topic that sets both compaction and tiering is not tiered, unless it is coordinated.
+    - If only the broker's default asks for compaction, the topic stays tiered, because its remote
+      data would otherwise be lost.
+
+    A fallback never deletes what the topic may be meant to keep: it pauses expiration instead.
+    Expiration is also paused if the topic relies on one of the cluster's defaults (`of_cluster`)
+    that brokers dispute, or that this broker does not share, as before it registers.
     """
     config, is_converting = defaults, conversion_of(configs) is not None
     stays_classic = is_converting_compacted(configs)
-    must_keep = any(
+    pauses_expiration = any(
         (
             default.dispute
             or default.value != default_text(getattr(defaults, default.key.replace(".", "_"), None))
@@ -125,7 +135,7 @@ def effective_log_config(
             logger.warning(
                 "topic_config_ignored", key=key, value=shortened(value), error=str(error)
             )
-            must_keep |= key in _DECIDE_EXPIRATION
+            pauses_expiration |= key in _DECIDE_EXPIRATION
     if is_converting:
         config = replace(config, is_converting=True)
     if stays_classic:
@@ -136,10 +146,10 @@ def effective_log_config(
             configs=dict(configs),
             remedy="set cleanup.policy=delete on the topic to apply retention",
         )
-        must_keep |= not config.delete
+        pauses_expiration |= not config.delete
         # `delete` with expiration paused still removes the local copies of remote segments.
         config = replace(config, cleanup_policy=LogConfig().cleanup_policy)
     elif config.remote_storage_enable and not config.tiered:
         logger.warning("compacted_topic_not_tiered", configs=dict(configs))
         config = replace(config, remote_storage_enable=False)
-    return replace(config, aquifer_expiration_paused=True) if must_keep else config
+    return replace(config, aquifer_expiration_paused=True) if pauses_expiration else config

@@ -1,4 +1,8 @@
-"""Server-side partition assignors."""
+"""Server-side partition assignors.
+
+A *pool* is the partitions of all topics that have the same subscribers, so any of those members can
+take any of them. A member's *load* is the number of its partitions in all pools.
+"""
 
 import heapq
 from collections import defaultdict
@@ -28,23 +32,28 @@ def by_topic(partitions: Iterable[PartitionKey]) -> dict[KafkaUuid, list[int]]:
 
 
 def uniform(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
-    """Evens out partition counts, and moves a partition only if that improves the balance."""
+    """Evens out the members' partition counts, and moves a partition only if that improves the balance.
+
+    Partitions stay with their `previous` owners if those still subscribe. The others go to the
+    least loaded members. Then the pools are balanced in rounds, until nothing moves.
+    """
     owners = {partition: member for member, owned in previous.items() for partition in owned}
     load = dict.fromkeys(subscriptions, 0)
     pools = []
     for members, partitions in _pools(subscriptions).items():
         held: dict[str, list[PartitionKey]] = {member: [] for member in members}
-        free = []
+        unowned = []
         for partition in partitions:
             if (owner := owners.get(partition, "")) in held:
                 held[owner].append(partition)
                 load[owner] += 1
             else:
-                free.append(partition)
-        pools.append((held, free))
-    for held, free in sorted(pools, key=lambda pool: len(pool[0])):
+                unowned.append(partition)
+        pools.append((held, unowned))
+    # The pools with the fewest subscribers go first, because they leave the least choice.
+    for held, unowned in sorted(pools, key=lambda pool: len(pool[0])):
         lightest = sorted((load[member], member) for member in held)
-        for partition in free:
+        for partition in unowned:
             member = lightest[0][1]
             held[member].append(partition)
             load[member] += 1
@@ -61,24 +70,29 @@ def uniform(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
 
 
 def _balance(held: dict[str, list[PartitionKey]], load: dict[str, int]) -> int:
-    """Moves a pool's partitions from its heaviest members to its lightest; returns how many."""
-    heaviest = [(-load[member], place, member) for place, member in enumerate(held) if held[member]]
-    lightest = [(load[member], place, member) for place, member in enumerate(held)]
+    """Moves a pool's partitions from its most loaded members to its least, until they differ by at most one.
+
+    `held` has each member's partitions in the pool. It updates `held` and `load`, and returns the
+    number of moves.
+    """
+    # The members' order breaks ties. The negated load puts the heaviest on top of its heap.
+    heaviest = [(-load[member], order, member) for order, member in enumerate(held) if held[member]]
+    lightest = [(load[member], order, member) for order, member in enumerate(held)]
     heapq.heapify(heaviest)
     heapq.heapify(lightest)
     moves = 0
     while heaviest:
-        (_, source_place, source), (_, target_place, target) = heaviest[0], lightest[0]
+        (_, source_order, source), (_, target_order, target) = heaviest[0], lightest[0]
         if load[source] - load[target] <= 1:
             break
         held[target].append(held[source].pop())
         load[source] -= 1
         load[target] += 1
         moves += 1
-        heapq.heapreplace(lightest, (load[target], target_place, target))
+        heapq.heapreplace(lightest, (load[target], target_order, target))
         heapq.heappop(heaviest)
         if held[source]:
-            heapq.heappush(heaviest, (-load[source], source_place, source))
+            heapq.heappush(heaviest, (-load[source], source_order, source))
     return moves
 
 
@@ -107,23 +121,34 @@ def simple(subscriptions: Subscriptions, previous: Assignment) -> Assignment:
 
 
 def _pools(subscriptions: Subscriptions) -> dict[tuple[str, ...], list[PartitionKey]]:
-    """Partitions by the members that subscribe to them."""
-    alike: defaultdict[int, list[str]] = defaultdict(list)
-    subscribers: defaultdict[tuple[KafkaUuid, int], list[int]] = defaultdict(list)
+    """Groups the partitions into pools, and returns each under the tuple of the members that subscribe to it.
+
+    Members with equal subscriptions share one object, so its `id` stands for all of them, and its
+    topics are visited once.
+    """
+    members_by_subscription: defaultdict[int, list[str]] = defaultdict(list)
+    subscriptions_by_topic: defaultdict[tuple[KafkaUuid, int], list[int]] = defaultdict(list)
     for member, topics in subscriptions.items():
-        if id(topics) not in alike:
+        if id(topics) not in members_by_subscription:
             for topic in topics.items():
-                subscribers[topic].append(id(topics))
-        alike[id(topics)].append(member)
-    shared: defaultdict[tuple[int, ...], list[PartitionKey]] = defaultdict(list)
-    for (topic_id, count), kinds in subscribers.items():
-        shared[tuple(kinds)].extend((topic_id, number) for number in range(count))
-    places = {member: place for place, member in enumerate(subscriptions)}
+                subscriptions_by_topic[topic].append(id(topics))
+        members_by_subscription[id(topics)].append(member)
+    partitions_by_subscriptions: defaultdict[tuple[int, ...], list[PartitionKey]] = defaultdict(
+        list
+    )
+    for (topic_id, count), subscription_ids in subscriptions_by_topic.items():
+        partitions_by_subscriptions[tuple(subscription_ids)].extend(
+            (topic_id, number) for number in range(count)
+        )
+    member_order = {member: position for position, member in enumerate(subscriptions)}
     pools = {
         tuple(
-            sorted(chain.from_iterable(map(alike.__getitem__, kinds)), key=places.__getitem__)
+            sorted(
+                chain.from_iterable(map(members_by_subscription.__getitem__, subscription_ids)),
+                key=member_order.__getitem__,
+            )
         ): pool
-        for kinds, pool in shared.items()
+        for subscription_ids, pool in partitions_by_subscriptions.items()
         if pool
     }
     # Interleaves the topics, so that moving the tail of a list spreads each of them.
