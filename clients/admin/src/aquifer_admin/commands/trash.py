@@ -1,4 +1,9 @@
-"""`aquifer trash`: list, restore and erase deleted topics and segments."""
+"""`aquifer trash`: list, restore and erase deleted topics and segments.
+
+The trash holds two things: whole deleted topics, and deleted records (segments) of topics that may
+still exist. Restoring or erasing records is a *request*, which the metadata service stores and the
+command then follows until it is finished.
+"""
 
 import dataclasses
 from dataclasses import asdict
@@ -116,26 +121,31 @@ async def restore(
     trash = await read_trash(session, topic)
     deleted = deleted_topic.choose_topic(trash, topic, topic_id)
     if deleted.restored_from:
-        # An unfinished restore of another topic's records.
-        names = {row.topic_id: row.topic for row in (await read_trash(session)).segments}
-        earlier = await requests.list_requests(session.metadata, with_finished=True)
-        source = (names | {e.topic_id: e.topic for e in earlier}).get(deleted.restored_from, topic)
-        return await _restore_records(session, source, deleted.restored_from, topic, [])
+        # This topic is the target of an unfinished `restore --as`, so that restore is continued.
+        name_by_id = {row.topic_id: row.topic for row in (await read_trash(session)).segments}
+        past_requests = await requests.list_requests(session.metadata, with_finished=True)
+        source_topic = (
+            name_by_id | {request.topic_id: request.topic for request in past_requests}
+        ).get(deleted.restored_from, topic)
+        return await _restore_records(session, source_topic, deleted.restored_from, topic, [])
     confirm_loss(deleted_topic.crowding_text(snapshot, deleted), yes=yes)
-    newer = [live for live in snapshot.topics if live.name == topic]
+    live_namesakes = [live for live in snapshot.topics if live.name == topic]
     if replace:
-        for live in newer:
+        for live in live_namesakes:
             confirm_loss((await loss_by_deletion(session, snapshot, live)).text, yes=yes)
+    # Consumers of another topic with this name would go on at their positions in that topic.
     was_reused = any(other.deleted_ms > deleted.deleted_ms for other in trash.topics)
-    has_namesake = replace if newer else was_reused
-    idle = await deleted_topic.check_groups(session, snapshot, topic) if has_namesake else []
+    must_check_groups = replace if live_namesakes else was_reused
+    idle_groups = (
+        await deleted_topic.check_groups(session, snapshot, topic) if must_check_groups else []
+    )
     report = await _restore_topic(session, snapshot, deleted, replace=replace)
     notice = (
-        f"{counted(len(idle), 'group')} without members, such as "
-        f"{shortened(min(idle, default=''))!r}, had offsets in the replaced topic. Restart any "
+        f"{counted(len(idle_groups), 'group')} without members, such as "
+        f"{shortened(min(idle_groups, default=''))!r}, had offsets in the replaced topic. Restart any "
         "consumer that assigns its own partitions, or it goes on at its position there."
     )
-    return with_notices(report, [notice] if idle else [])
+    return with_notices(report, [notice] if idle_groups else [])
 
 
 @command(app, "empty")
@@ -144,69 +154,88 @@ async def empty(
 ) -> Report:
     """Erase deleted topics and segments now. That cannot be undone."""
     await session.metadata.snapshot()  # refuses a read replica
-    late = await requests.await_arrivals(session.metadata, topic or "", topic_id)
-    known = await requests.list_requests(session.metadata, topic or "")
-    unfinished = [e for e in known if e.HasField("erasure") and topic_id in (None, e.topic_id)]
-    chosen = requests.to_erase(await read_trash(session, topic or ""), topic_id)
-    is_owed = any(e.recorded.kept_start_offset < e.recorded.log_start_offset for e in chosen.starts)
-    is_listed = chosen.topics or chosen.segments
-    if (topic or topic_id) and not (is_listed or is_owed or unfinished or late):
+    stalled_deletions = await requests.await_arrivals(session.metadata, topic or "", topic_id)
+    known_requests = await requests.list_requests(session.metadata, topic or "")
+    unfinished = [
+        entry
+        for entry in known_requests
+        if entry.HasField("erasure") and topic_id in (None, entry.topic_id)
+    ]
+    to_erase = requests.to_erase(await read_trash(session, topic or ""), topic_id)
+    # Records between a partition's kept start and its log start are deleted, but not yet erased.
+    has_kept_offsets = any(
+        entry.recorded.kept_start_offset < entry.recorded.log_start_offset
+        for entry in to_erase.starts
+    )
+    is_listed = to_erase.topics or to_erase.segments
+    if (topic or topic_id) and not (
+        is_listed or has_kept_offsets or unfinished or stalled_deletions
+    ):
         named = filter(None, [topic and f"the name {topic!r}", topic_id and f"the id {topic_id}"])
         raise RemoteResourceNotFoundError(
             f"nothing of this cluster in the trash has {' and '.join(named)}, so nothing was "
             "erased; see `aquifer trash list`"
         )
     if is_listed and not yes:
-        records = counted(sum(row.offsets for row in chosen.segments), "deleted record")
-        question = f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {records}, for good?"
-        confirm(question, _tables(chosen, by_partition=False))
-    submitted = await requests.erase_records(session, chosen, is_by_id=bool(topic_id))
-    topics = await requests.erase_topics(session.metadata, chosen.topics, topic or "")
-    done = await requests.follow(session, [*unfinished, *submitted])
-    segments = sum(each.erasure.segments for each in done)
-    stored_bytes = sum(each.erasure.stored_bytes for each in done)
-    errors = [failure for each in done for failure in each.failures]
-    if late and not errors:
-        errors.append(f"the erasure lacks {late}, and repeat")
+        records = counted(sum(row.offsets for row in to_erase.segments), "deleted record")
+        question = (
+            f"Erase {counted(len(to_erase.topics), 'deleted topic')}, and {records}, for good?"
+        )
+        confirm(question, _tables(to_erase, by_partition=False))
+    submitted = await requests.erase_records(session, to_erase, is_by_id=bool(topic_id))
+    erased_topics = await requests.erase_topics(session.metadata, to_erase.topics, topic or "")
+    finished = await requests.follow(session, [*unfinished, *submitted])
+    segments = sum(each.erasure.segments for each in finished)
+    stored_bytes = sum(each.erasure.stored_bytes for each in finished)
+    errors = [failure for each in finished for failure in each.failures]
+    if stalled_deletions and not errors:
+        errors.append(f"the erasure lacks {stalled_deletions}, and repeat")
     texts = []
     if segments:
         texts.append(f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}.")
-    if topics:
-        count = counted(len(topics), "deleted topic")
+    if erased_topics:
+        count = counted(len(erased_topics), "deleted topic")
         texts.append(f"Managers and brokers now erase the records of {count}.")
-    if in_place := sum(row.offsets for row in chosen.segments if not row.segments):
+    # A row without segments stands for deleted records inside a segment that a topic still has.
+    if in_place := sum(row.offsets for row in to_erase.segments if not row.segments):
         texts.append(
             f"{counted(in_place, 'deleted record')} in segments that topics still have can no longer be restored."
             " They leave the bucket when those segments are rewritten or deleted."
         )
-    kept = await kept_by_store(session) if texts else None
-    if spared := set(chosen.topics).difference(topics):
+    store_keeps_text = await kept_by_store(session) if texts else None
+    if restored := set(to_erase.topics).difference(erased_topics):
         errors.append(
-            f"{counted(len(spared), 'topic')}, such as {min(each.topic for each in spared)}, had "
+            f"{counted(len(restored), 'topic')}, such as {min(each.topic for each in restored)}, had "
             "been restored since the listing, and stayed whole; see `aquifer trash list`"
         )
     if not texts and not errors:
         texts.append("The trash is empty.")
     return Report(
         document={
-            "topics": [{"topic": topic.topic, "topic_id": topic.topic_id} for topic in topics],
+            "topics": [
+                {"topic": topic.topic, "topic_id": topic.topic_id} for topic in erased_topics
+            ],
             "segments": segments,
             "stored_bytes": stored_bytes,
             "offsets_in_place": in_place,
-            "kept_by_store": kept,
+            "kept_by_store": store_keeps_text,
         },
-        body=stacked(*texts, *filter(None, [kept])),
+        body=stacked(*texts, *filter(None, [store_keeps_text])),
         exit_code=int(bool(errors)),
         errors=errors,
     )
 
 
 def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
+    """Renders the deleted topics, and the deleted records by partition or by topic."""
     segments = trash.segments if by_partition else trash.segments_by_topic
     columns = [*_NAMED, *((PARTITION, *_RANGE) if by_partition else ()), *_SEGMENTS]
     if not all(row.is_own for row in segments):
         columns.append(_OWN)
-    topics = [asdict(e) | {"total_bytes": e.stored_bytes + e.disk_bytes} for e in trash.topics]
+    topics = [
+        asdict(topic) | {"total_bytes": topic.stored_bytes + topic.disk_bytes}
+        for topic in trash.topics
+    ]
     records = table("Deleted records", columns, list(map(asdict, segments)))
     return stacked(table("Deleted topics", _TOPICS, topics), records)
 
@@ -214,47 +243,61 @@ def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
 async def _restore_topic(
     session: Session, snapshot: Snapshot, deleted: DeletedTopic, *, replace: bool
 ) -> Report:
-    made = await deleted_topic.restore_topic(session, deleted, replace=replace)
-    row = asdict(deleted) | {"configs": documents.topic(made)["configs"]}
+    """Restores a deleted topic and audits it. The report fails if any records are missing.
+
+    With `replace`, a live topic that has taken the name is deleted.
+    """
+    restored = await deleted_topic.restore_topic(session, deleted, replace=replace)
+    row = asdict(deleted) | {"configs": documents.topic(restored)["configs"]}
     shown = {column.key: row[column.key] for column in _SHAPE} | {"configs": row["configs"]}
     body = details("Restored", (*_SHAPE, Column(key="configs", header="SETTINGS")), shown)
-    notice = deleted_topic.resume_notice(snapshot, made)
+    notice = deleted_topic.resume_notice(snapshot, restored)
     report = with_notices(Report(document=shown, body=body), [notice] if notice else [])
-    report = await _checked(session, report, deleted.topic, deleted.topic_id)
-    losses = deleted_topic.find_losses(session, made.topic_id)
-    return _failed(report, made.name, [each async for each in losses])
+    report = await _with_restore_audit(session, report, deleted.topic, deleted.topic_id)
+    losses = deleted_topic.find_losses(session, restored.topic_id)
+    return _with_problems(report, restored.name, [each async for each in losses])
 
 
-def _failed(report: Report, topic: str, causes: list[str]) -> Report:
+def _with_problems(report: Report, topic: str, causes: list[str]) -> Report:
+    """Returns `report`, with an error for each of `causes` and exit code 1 if there are any."""
     errors = [*report.errors, *(f"{topic} is restored, but {cause}" for cause in causes)]
     return dataclasses.replace(report, exit_code=1, errors=errors) if causes else report
 
 
-async def _checked(session: Session, report: Report, topic: str, topic_id: str) -> Report:
-    """Adds the audit of a restored topic. A partition without a leader cannot be audited, and its
-    records count as missing.
+async def _with_restore_audit(
+    session: Session, report: Report, topic: str, topic_id: str
+) -> Report:
+    """Audits a restored topic, and returns `report` with the findings.
+
+    A partition without a leader cannot be audited, so its records count as missing.
     """
-    findings, waiting = await deleted_topic.audit_once_served(session, topic, topic_id)
+    findings, unserved = await deleted_topic.audit_once_served(session, topic, topic_id)
     causes = []
-    if waiting:
+    if unserved:
         causes.append(
-            f"{counted(len(waiting), 'partition')} of it, such as {waiting[0]}, cannot be read,"
+            f"{counted(len(unserved), 'partition')} of it, such as {unserved[0]}, cannot be read,"
             " so records may be missing; `aquifer status` names the brokers to start, and then reports any loss"
         )
     if any(each.code == FindingCode.CHECK_FAILED for each in findings):
         causes.append("it could not be audited, so records may be missing; run `aquifer status`")
-    return with_audit(_failed(report, topic, causes), findings)
+    return with_audit(_with_problems(report, topic, causes), findings)
 
 
 async def _restore_records(
     session: Session, topic: str, topic_id: str | None, new_name: str, reasons: list[TrashReason]
 ) -> Report:
+    """Restores a topic's deleted records as a new topic `new_name`, and reports each partition.
+
+    `reasons`, if not empty, selects the segments by why they were deleted. On broker nodes, the new
+    topic is audited. Records of Apache Kafka are served only by its read replicas.
+    """
     with stages() as progress:
         request = await requests.restore_records(
             session, topic, topic_id, new_name=new_name, reasons=reasons, progress=progress
         )
-    done, failures = request.restore.target, list(request.failures)
+    target, failures = request.restore.target, list(request.failures)
     keys, partitions = [column.key for column in _RESTORED], request.restore.partitions
+    # A partition's message has no `gaps` field, so that column starts as an empty list.
     rows = {each.partition: {key: getattr(each, key, []) for key in keys} for each in partitions}
     for gap in request.restore.gaps:
         rows[gap.partition]["gaps"].append(offsets_text(range(gap.start_offset, gap.end_offset)))
@@ -262,8 +305,8 @@ async def _restore_records(
     report = Report(
         document={
             "topic": new_name,
-            "topic_id": done.topic_id,
-            "kafka_cluster_id": done.kafka_cluster_id or None,
+            "topic_id": target.topic_id,
+            "kafka_cluster_id": target.kafka_cluster_id or None,
             "partitions": list(rows.values()),
             "failures": failures,
         },
@@ -273,9 +316,9 @@ async def _restore_records(
     )
     if not rows:
         return report
-    if done.kafka_cluster_id:
+    if target.kafka_cluster_id:
         notice = (
-            f"Read replicas of Apache Kafka cluster {done.kafka_cluster_id} serve {new_name}, "
+            f"Read replicas of Apache Kafka cluster {target.kafka_cluster_id} serve {new_name}, "
             "unless Kafka tiers a topic of that name."
         )
         return with_notices(report, [notice])
@@ -285,4 +328,6 @@ async def _restore_records(
         "retention, set one and run "
         f"`aquifer metadata confirm --topic={shell_word(new_name)} --apply`."
     )
-    return await _checked(session, with_notices(report, [notice]), new_name, done.topic_id)
+    return await _with_restore_audit(
+        session, with_notices(report, [notice]), new_name, target.topic_id
+    )
