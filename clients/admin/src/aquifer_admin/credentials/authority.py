@@ -1,4 +1,8 @@
-"""The secrets of a whole cluster, from which the folders of its hosts are made."""
+"""The secrets of a whole cluster, from which `aquifer secure` makes the folder of each host.
+
+A *part* is a program that a host runs, such as a service or a broker. The `identities` file gives
+each certificate and token a role.
+"""
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -24,9 +28,10 @@ _PROCESS_ROLES: Final = settings.PROCESS_ROLES | {"kafka": Role.BROKER}
 
 
 def common_name(part: str) -> str:
-    """The name in a part's certificates.
+    """Returns the common name in a part's certificates.
 
-    Identities also match a certificate's hosts, so it has a slash, which no host has.
+    An entry of the identities file also matches the host names in a certificate. The common name
+    has a slash, so that it can never equal a host name.
     """
     return f"aquifer/{part}"
 
@@ -36,9 +41,9 @@ class Authority:
     """The CA and the files that hosts share. The operator may edit them, and no run replaces them.
 
     Attributes:
-        ca: the CA's key and certificate.
-        shared: the text of each file that a host may get, by its name.
-        password: that of the Kafka listeners' super user.
+        ca: the CA's key and certificate, as PEM.
+        shared: the text of each file that a host may get, by file name.
+        password: the password of the super user on the Kafka listeners.
     """
 
     ca: str = field(repr=False)
@@ -47,7 +52,7 @@ class Authority:
 
     @classmethod
     def open(cls, folder: Path) -> Self:
-        """Reads the files, and creates those that are missing.
+        """Reads and checks the secrets in `folder`, and creates the files that are missing.
 
         Raises:
             InvalidConfigurationError: a file would not work on a host.
@@ -83,6 +88,7 @@ def _token(file: Path) -> str:
 
 
 def _identities(folder: Path) -> str:
+    """Returns a new identities file, with a line for each part's certificate and for each token."""
     lines = [
         settings.IDENTITIES_HEADER,
         *(f"{name} {role} cert:{common_name(name)}" for name, role in _PROCESS_ROLES.items()),
@@ -92,6 +98,7 @@ def _identities(folder: Path) -> str:
 
 
 def _check_tokens(folder: Path) -> None:
+    """Raises `InvalidConfigurationError` unless the identities file gives each token its role."""
     identities = Identities.read(folder / IDENTITIES)
     for role, name in TOKENS.items():
         principal = identities.by_token(_token(folder / name))
@@ -102,6 +109,7 @@ def _check_tokens(folder: Path) -> None:
 
 
 def _password(file: Path, text: str) -> str:
+    """Returns the super user's password from `text`, the content of the users' properties `file`."""
     users = {entry.key: entry.value.strip() for _, entry in iter_properties(text)}
     if not users.get(settings.ADMIN):
         raise InvalidConfigurationError(

@@ -48,7 +48,11 @@ def create_ca() -> str:
 
 
 def issue(ca: str, name: str, hosts: Sequence[Host] = ()) -> str:
-    """A client certificate with this common name, which is also valid for a server on these hosts."""
+    """Returns a new key with a client certificate for the common name `name`, signed by `ca`.
+
+    With `hosts`, the certificate is also valid for a server on those hosts. It expires with the CA
+    at the latest.
+    """
     authority = x509.load_pem_x509_certificate(ca.encode())
     builder = (
         x509.CertificateBuilder()
@@ -76,7 +80,7 @@ def expiry(pem: str) -> datetime:
 
 
 def is_issued_by(pem: str, authorities: str) -> bool:
-    """Whether the text holds a key and its certificate, which one of the authorities has signed."""
+    """Whether `pem` holds a key and its certificate, signed by a CA in the PEM text `authorities`."""
     try:
         certificate = x509.load_pem_x509_certificate(pem.encode())
         issuers = x509.load_pem_x509_certificates(authorities.encode())
@@ -103,6 +107,10 @@ def _sign(
     key: ec.EllipticCurvePrivateKey,
     ca_key: ec.EllipticCurvePrivateKey,
 ) -> str:
+    """Completes a certificate for `key`, signs it with `ca_key`, and returns both key and certificate.
+
+    The certificate is backdated by a day.
+    """
     certificate = (
         builder.public_key(key.public_key())
         .serial_number(x509.random_serial_number())

@@ -1,4 +1,8 @@
-"""The folder of `aquifer secure`: the cluster's secrets, its list of hosts, and a folder for each host."""
+"""The folder that `aquifer secure` writes.
+
+It has the cluster's secrets, the *record* (`hosts.json`) that lists the hosts of each part, and a
+subfolder for each host. A *part* is a program that a host runs, such as a service or a broker.
+"""
 
 import fcntl
 import json
@@ -61,17 +65,24 @@ def write_folders(
     path: PurePosixPath | None = None,
     renew: bool = False,
 ) -> tuple[PurePosixPath, list[HostFolder]]:
-    """Creates or updates the folder, and returns where hosts keep theirs, and those folders.
+    """Creates or updates `folder` for the recorded hosts, without `removed` and with `added`.
 
-    It is safe to repeat and to interrupt. It replaces no secret, except the hosts' keys with `renew`.
+    It is safe to repeat and to interrupt. It replaces no secret, except the hosts' keys with
+    `renew`.
+
+    Returns:
+        The path at which each host is to keep its files (`path`, or else the recorded one), and the
+            folder of each host.
 
     Raises:
-        UsageError: the hosts are not a cluster. Nothing has changed.
-        InvalidConfigurationError: the folder is another program's, is damaged, or cannot be written.
+        UsageError: the hosts do not form a valid cluster. Nothing has changed.
+        InvalidConfigurationError: the folder is another program's, is damaged, or cannot be
+            written.
     """
     try:
         if not exists(folder):
-            Hosts.parse({}).changed(added, removed)  # A refusal leaves no empty folder behind.
+            # The hosts are validated first, so that a refusal leaves no empty folder behind.
+            Hosts.parse({}).changed(added, removed)
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(folder):
             known, known_path = _read_record(folder)
@@ -94,7 +105,10 @@ def write_folders(
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    """Two first runs at once would each create a CA."""
+    """Holds an exclusive lock on the folder, or raises at once if another run has it.
+
+    Without the lock, two first runs at the same time would each create a CA.
+    """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         try:
@@ -109,7 +123,15 @@ def _locked(folder: Path) -> Iterator[None]:
 
 
 def _read_record(folder: Path) -> tuple[Hosts, PurePosixPath]:
-    """The record is written after the secrets and before any host's folder, so without it no secret is in use."""
+    """Returns the hosts and the path that the last run recorded; no hosts for a new folder.
+
+    The record is written after the secrets and before any host's folder. So while there is no
+    record, no secret is in use, and missing ones may be created.
+
+    Raises:
+        InvalidConfigurationError: the folder has foreign files, lacks a secret, or has a damaged
+            record.
+    """
     record = folder / _RECORD
     names = {entry.name for entry in folder.iterdir()}
     if _RECORD not in names:
@@ -138,6 +160,11 @@ def _read_record(folder: Path) -> tuple[Hosts, PurePosixPath]:
 def _write_host(
     parent: Path, files: HostFiles, parts: Mapping[Part, Host], *, renew: bool
 ) -> HostFolder:
+    """Updates the folder, below `parent`, of one machine that runs `parts`.
+
+    A part keeps its key and certificate unless `renew` is set, or they are missing or not from this
+    CA.
+    """
     machine = next(iter(parts.values()))
     folder, ca = parent / machine.folder_name, files.authority.ca
     folder.mkdir(exist_ok=True)
@@ -148,7 +175,8 @@ def _write_host(
         if renew or not certificates.is_issued_by(pem, ca):
             pem = certificates.issue(ca, common_name(part), [host] if part in SERVERS else [])
         texts |= {file.name: pem} | files.of(part, host)
-    for name in HOST_FILES - texts.keys():  # of a part that the host no longer runs
+    # Any other file of this command belongs to a part that was removed from the host.
+    for name in HOST_FILES - texts.keys():
         (folder / name).unlink(missing_ok=True)
     return HostFolder(
         host=machine.name,

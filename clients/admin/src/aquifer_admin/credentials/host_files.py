@@ -1,4 +1,8 @@
-"""What each part needs in the folder of its host."""
+"""Builds the files that each part needs in the folder of its host.
+
+A *part* is a program that a host runs: a service, a broker node, Apache Kafka with the plugin, a
+broker of a read replica, the `aquifer` command or the console.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -58,10 +62,10 @@ HOST_FILES: Final = frozenset(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostFiles:
-    """Makes the files of hosts.
+    """Builds the settings and shared files of the parts on each host.
 
     Attributes:
-        path: where each host keeps its folder.
+        path: the directory in which each host keeps its files.
     """
 
     authority: Authority
@@ -69,7 +73,10 @@ class HostFiles:
     path: PurePosixPath
 
     def of(self, part: Part, host: Host) -> dict[str, str]:
-        """The text of each file by its name, apart from the part's own key and certificate."""
+        """Returns the text of each file that a part needs on a host, by file name.
+
+        The part's own key and certificate are not included.
+        """
         available = self.authority.shared | {
             _SOURCE_CA: self.authority.shared[CA],
             _LOGIN: _properties(settings.admin_login(self.path / CA, self.authority.password)),
@@ -84,6 +91,7 @@ class HostFiles:
         return {name: available[name] for name in sorted(named)} | {settings_file(part): text}
 
     def _settings(self, part: Part, host: Host) -> dict[str, str]:
+        """Returns a part's properties or environment variables, without those whose value is empty."""
         ca = _SOURCE_CA if part is Part.REPLICA else CA
         tls = TlsPaths(ca=self.path / ca, pem=self.path / pem_file(part))
         match part:
@@ -103,15 +111,17 @@ class HostFiles:
         return {key: value for key, value in values.items() if value}
 
     def _service(self, part: Part, host: Host, tls: TlsPaths) -> dict[str, str]:
-        own = {"GRPC__LISTEN": host.listen_address()}
+        """Returns a service's environment variables: its addresses, the services it calls, and TLS."""
+        variables = {"GRPC__LISTEN": host.listen_address()}
         if part is Part.COORDINATOR:
-            own["ADVERTISED"] = host.address()
+            variables["ADVERTISED"] = host.address()
         for called in _CALLED[part]:
-            own[f"{called.name}__ENDPOINTS"] = self.hosts.endpoints(called)
-        own |= settings.service_variables(part, tls, self.path / IDENTITIES)
-        return prefixed(f"AQUIFER_{part.name}_", own)
+            variables[f"{called.name}__ENDPOINTS"] = self.hosts.endpoints(called)
+        variables |= settings.service_variables(part, tls, self.path / IDENTITIES)
+        return prefixed(f"AQUIFER_{part.name}_", variables)
 
     def _broker(self, host: Host, tls: TlsPaths) -> dict[str, str]:
+        """Returns a broker node's properties: its listeners, the services' endpoints, and security."""
         listeners, endpoints = settings.broker_listeners, self.hosts.endpoints
         return {
             "listeners": listeners(host.listen_address(), host.listen_address(INTER_BROKER_PORT)),
@@ -135,23 +145,28 @@ class HostFiles:
         } | settings.plugin_properties(tls.properties())
 
     def _replica(self, tls: TlsPaths) -> dict[str, str]:
-        own = {"aquifer.manager.endpoints": self.hosts.endpoints(Part.MANAGER)}
+        """Returns the properties with which a read replica's broker calls this cluster's services."""
+        properties = {"aquifer.manager.endpoints": self.hosts.endpoints(Part.MANAGER)}
         for called in (Part.METADATA, Part.STORAGE):
             client = {"endpoints": self.hosts.endpoints(called)} | tls.properties()
-            own |= prefixed(f"remote.log.{called}.", client)
-        return own
+            properties |= prefixed(f"remote.log.{called}.", client)
+        return properties
 
     def _command(self, tls: TlsPaths, role: Role) -> dict[str, str]:
+        """Returns the environment variables with which the `aquifer` command runs in `role`.
+
+        Only an operator gets the super user's login for the broker nodes.
+        """
         called = (Part.METADATA, Part.STORAGE, Part.MANAGER)
-        own = {part.name: self.hosts.endpoints(part) for part in called}
+        variables = {part.name: self.hosts.endpoints(part) for part in called}
         if self.hosts.by_part[Part.BROKER]:
-            own["COMMAND_CONFIG"] = str(self.path / _LOGIN) if role is Role.OPERATOR else ""
+            variables["COMMAND_CONFIG"] = str(self.path / _LOGIN) if role is Role.OPERATOR else ""
         elif self.hosts.by_part[Part.KAFKA]:
             # Without a file, the command would expect the services' CA from Apache Kafka too.
-            own["COMMAND_CONFIG"] = str(self.path / _NO_LOGIN)
-            own["BOOTSTRAP"] = self.hosts.endpoints(Part.KAFKA)
+            variables["COMMAND_CONFIG"] = str(self.path / _NO_LOGIN)
+            variables["BOOTSTRAP"] = self.hosts.endpoints(Part.KAFKA)
         token = self.path / TOKENS[role]
-        return prefixed("AQUIFER_ADMIN_", own) | settings.command_variables(tls, token)
+        return prefixed("AQUIFER_ADMIN_", variables) | settings.command_variables(tls, token)
 
 
 def _console(host: Host, tls: TlsPaths) -> dict[str, str]:

@@ -1,4 +1,8 @@
-"""The parts of a cluster, and the hosts that run them."""
+"""The parts of a cluster, and the hosts that run them.
+
+A *part* is a program that a host runs, such as a service or a broker. Each has an option of
+`aquifer secure` that lists its hosts.
+"""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -67,14 +71,15 @@ class Host:
 
     @classmethod
     def parse(cls, text: str, option: str, default_port: int | None = None) -> Self:
-        """Parses `HOST`, or `HOST:PORT` if there is a default port.
+        """Parses `HOST`, or also `HOST:PORT` if there is a default port. IPv6 may be in brackets.
 
         Raises:
-            UsageError: the text is not that.
+            UsageError: the text has another form. The message names the command's `option`.
         """
-        given = _WITH_PORT.fullmatch(text)
-        name, port = (given[1] or given[2] or "", given[3]) if given else (text, None)
+        match = _WITH_PORT.fullmatch(text)
+        name, port = (match[1] or match[2] or "", match[3]) if match else (text, None)
         name = _normalized(name)
+        # A port is accepted only for a part that listens, which is one with a default port.
         if not name or (port and not (default_port and 0 < int(port) <= _MAX_PORT)):
             ports = "optionally with a port, as in host:7100 or [2001:db8::1]:7100"
             raise UsageError(
@@ -94,12 +99,14 @@ class Host:
         return self.name.replace(":", "_")
 
     def address(self, port: int | None = None) -> str:
-        """Where callers reach its own port, or another."""
+        """Returns the address at which callers reach the part's port, or `port` if it is given."""
         name = f"[{self.name}]" if ":" in self.name else self.name
         return f"{name}:{port or self.port}" if port or self.port else name
 
     def listen_address(self, port: int | None = None) -> str:
-        """Where it listens. Beyond loopback that is every interface, because a host's public name
+        """Returns the address on which to listen for the part's port, or for `port` if it is given.
+
+        Unless the host is a loopback address, that is every interface, because a host's public name
         or address is often not one of its own.
         """
         if self.name == "localhost" or (self.ip and self.ip.is_loopback):
@@ -138,12 +145,13 @@ class Hosts:
         return cls(by_part)
 
     def changed(self, added: Hosts, removed: Iterable[str]) -> Hosts:
-        """Returns these hosts without the removed names, and then with the added hosts.
+        """Returns these hosts without the `removed` names, and then with the `added` hosts.
 
-        One that is added again gets its new port.
+        A host that is added again gets its new port.
 
         Raises:
-            UsageError: a removed name is unknown, or the result is not a cluster.
+            UsageError: a removed name is unknown, or the result lacks a service that a part needs,
+                or two listeners of a machine share a port.
         """
         gone = set(removed)
         if unknown := gone - self.by_name().keys():
@@ -171,6 +179,7 @@ class Hosts:
         return ",".join(host.address() for host in self.by_part[part])
 
     def _check_called_parts(self) -> None:
+        """Raises `UsageError` if no host runs the metadata service, or a service that a part calls."""
         if not self.by_part[Part.METADATA]:
             raise UsageError("every cluster has a metadata service; name its hosts with --metadata")
         for part, called in _ALSO_CALLS.items():
@@ -181,6 +190,7 @@ class Hosts:
                     )
 
     def _check_ports(self) -> None:
+        """Raises `UsageError` if two listeners of one machine would use the same port."""
         for name, parts in self.by_name().items():
             ports = [host.port for host in parts.values() if host.port]
             ports += [LOG_SERVICE_PORT, INTER_BROKER_PORT] if Part.BROKER in parts else []

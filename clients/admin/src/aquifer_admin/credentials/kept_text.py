@@ -16,7 +16,7 @@ def new_secret() -> str:
 
 
 def kept_text(file: Path, make: Callable[[], str]) -> str:
-    """Read an owner-only file, creating it if it is missing.
+    """Returns the stripped text of an owner-only file, first creating it from `make` if missing.
 
     The file is created atomically, so a crash cannot leave it empty.
     """
@@ -29,14 +29,14 @@ def kept_text(file: Path, make: Callable[[], str]) -> str:
 
 
 def replace_private(file: Path, text: str) -> None:
-    """Like `write_private`, but atomic."""
+    """Writes an owner-only file atomically, through a temporary file `NAME.new`."""
     fresh = file.with_name(f"{file.name}.new")
     write_private(fresh, text)
     fresh.replace(file)
 
 
 def write_private(file: Path, text: str) -> None:
-    """Write or replace an owner-only file."""
+    """Writes or replaces a file that only its owner can read, and flushes it to disk."""
     file.unlink(missing_ok=True)
     with os.fdopen(
         os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8"

@@ -1,4 +1,9 @@
-"""Whether Apache Kafka's brokers run, and every offset that they have tiered is in a segment."""
+"""Checks that Apache Kafka's brokers run, and that every offset they have tiered is in a segment.
+
+Aquifer's plugin on each broker *reports* to the metadata service; a broker that does not is
+*silent*. The cluster at `--bootstrap` is also *asked*, through Kafka's admin API. A parameter
+`nodes` is the metadata of Aquifer's own broker nodes.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -28,12 +33,16 @@ _CHECK: Final = "run `aquifer kafka check --bootstrap HOST:PORT`"
 
 
 def apache_findings(apache: Apache, nodes: Snapshot) -> Iterator[Finding]:
-    """Checks Kafka's brokers, topics and replicas. The audit, and failing or overdue tasks, are checked elsewhere."""
+    """Yields the findings about the brokers, topics and replicas of all Apache Kafka clusters.
+
+    The audit of offsets, and failing or overdue tasks, are checked elsewhere.
+    """
     if apache.problem:
         finding = FindingCode.CHECK_FAILED.found(
             "Apache Kafka", f"the cluster at --bootstrap: {apache.problem.message}", ""
         )
-        # The option may be meant for the broker nodes, which are checked without it.
+        # Unless Apache Kafka is known to be in use, `--bootstrap` may be meant for the broker
+        # nodes. Those are checked without it, so the failure is only a warning.
         has_reports = any(cluster.reports for cluster in apache.clusters)
         is_needed = has_reports or not has_broker_nodes(nodes)
         yield finding if is_needed else replace(finding, severity=Severity.WARNING)
@@ -58,7 +67,10 @@ def apache_findings(apache: Apache, nodes: Snapshot) -> Iterator[Finding]:
 async def audit_apache(
     session: Session, nodes: Snapshot, apache: Apache, topic: str | None = None
 ) -> Audit:
-    """Compares the leaders' offsets with the finished segments.
+    """Audits Apache Kafka's tiered partitions, of all topics or of `topic`.
+
+    It finds the offsets below a leader's local log start that no finished segment has, and segments
+    that were deleted within their retention.
 
     Raises:
         AquiferError: the metadata service failed.
@@ -74,7 +86,7 @@ async def audit_apache(
     }
     holes = {key: _holes(*audited, list(runs.get(key, ()))) for key, audited in logs.items()}
     if any(holes.values()) and apache.asked:
-        # Retention may have moved a log start since.
+        # Retention may have advanced a log start since it was read, so the starts are read again.
         for key, (_, log) in _audited(await read_apache(session, nodes, topic)).items():
             if log.offsets and holes.get(key):
                 holes[key] = without(holes[key], [range(log.offsets.log_start_offset)])
@@ -88,7 +100,10 @@ async def audit_apache(
 
 
 def _audited(apache: Apache) -> dict[tuple[str, int], tuple[bool, ApacheLog]]:
-    """Returns the logs that can be audited, each with whether its offsets are Kafka's own answer."""
+    """Returns the tiered logs that can be audited, by topic id and partition.
+
+    Each comes with whether Kafka was asked about it. Otherwise its offsets are from a report.
+    """
     return {
         (topic.topic_id, log.where.partition): (topic.settings is not None, log)
         for cluster in apache.clusters
@@ -99,9 +114,11 @@ def _audited(apache: Apache) -> dict[tuple[str, int], tuple[bool, ApacheLog]]:
 
 
 def _holes(is_asked: bool, log: ApacheLog, runs: Sequence[int]) -> list[range]:
-    """Returns the tiered offsets that no segment has.
+    """Returns the offsets between a log's start and its local start that no remote segment has.
 
-    `runs` holds triples of leader epoch, start offset and end offset.
+    A gap that the leader's plugin has reported is included. `is_asked` says that the log's offsets
+    are Kafka's own answer. `runs` is a flat list of triples: the leader epoch, start offset and end
+    offset of each run of adjacent segments.
     """
     assert log.offsets is not None
     starts, ends = runs[1::3], runs[2::3]
@@ -110,11 +127,12 @@ def _holes(is_asked: bool, log: ApacheLog, runs: Sequence[int]) -> list[range]:
     if not is_asked:
         # A report may be older than an expiration. The plugin itself finds a gap at the log start.
         start = max(start, min(starts, default=end))
-    found = reports.reported_gaps(log.reported) if log.reported else []
-    return merged([*without([range(start, end)], segments), *found])
+    reported_gaps = reports.reported_gaps(log.reported) if log.reported else []
+    return merged([*without([range(start, end)], segments), *reported_gaps])
 
 
 def _broker_findings(cluster: ApacheCluster) -> Iterator[Finding]:
+    """Yields the findings about a cluster's brokers: unsafe settings, plugin faults, silence, outage."""
     by_id = {broker.report.broker_id: broker for broker in cluster.reports}
     unsafe = unsafe_brokers(cluster)
     yield from unsafe.values()
@@ -137,6 +155,11 @@ def _broker_findings(cluster: ApacheCluster) -> Iterator[Finding]:
 
 
 def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> Finding:
+    """Returns the finding for a broker that runs, but does not report to the metadata service.
+
+    It is only a warning if the broker has never reported, unless the broker has tiered replicas and
+    its configs are unknown, because its tiering might then be off.
+    """
     name = reports.broker_name(cluster.cluster_id, broker_id)
     manager = cluster.configs.get(broker_id, {}).get(METADATA_MANAGER, OUR_METADATA_MANAGER)
     cause, remedy = f"{name} runs, but does not report to this metadata service", _CHECK
@@ -150,11 +173,12 @@ def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> F
     finding = FindingCode.PLUGIN_SILENT.found(
         name, f"{cause}, so its lag and failing copies are unknown", remedy
     )
-    if (
+    may_lose_tiered_records = (
         broker_id not in cluster.configs
         and cluster.brokers_on_service
         and any(topic.is_tiered and broker_id in topic.replicas for topic in cluster.topics)
-    ):
+    )
+    if may_lose_tiered_records:
         remedy = (
             f"if its tiering is off, it gives up tiered records as soon as it leads; {_CHECK} as "
             "a user who may describe its configs"
@@ -164,6 +188,11 @@ def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> F
 
 
 def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
+    """Yields findings for topics whose copying is off, and for segments that Kafka has left behind.
+
+    Segments are left behind (`is_left`) if Kafka has stopped tiering their topic, or if the topic
+    was restored from the trash only for read replicas.
+    """
     if paused := [topic for topic in cluster.topics if topic.is_copy_disabled]:
         yield FindingCode.TIERING_PAUSED.found(
             "tiering",
@@ -178,21 +207,21 @@ def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
                 f"Apache Kafka cluster {cluster.cluster_id} no longer tiers topic {topic.name}, "
                 "but it still has segments"
             )
-            when = ""
+            remedy_prefix = ""
             if topic.is_restored:
                 cause = (
                     f"topic {topic.name} was restored from the trash for read replicas, and its "
                     "segments never expire"
                 )
-                when = "once they are read, "
+                remedy_prefix = "once they are read, "
                 if any(each.name == topic.name and not each.is_left for each in cluster.topics):
                     cause = (
                         f"read replicas serve Apache Kafka's topic {topic.name} in place of the "
                         "one that was restored from the trash"
                     )
-                    when = "to restore its segments again under another name, first "
+                    remedy_prefix = "to restore its segments again under another name, first "
             yield FindingCode.SEGMENTS_LEFT.found(
                 topic.name,
                 cause,
-                f"{when}delete them with `aquifer scrub {shell_arguments(topic.name, options=options)}`",
+                f"{remedy_prefix}delete them with `aquifer scrub {shell_arguments(topic.name, options=options)}`",
             )

@@ -1,5 +1,8 @@
-"""Asks the serving brokers about their clients: producers that fall behind, and what keeps clients
-from signing in or reading.
+"""Asks the serving brokers about their clients' problems, for `aquifer status`.
+
+Those are producers of diskless topics that fall behind, and whatever keeps clients from signing in
+or reading. A producer's *window* is the requests that it has in flight, all of which wait for a WAL
+upload.
 """
 
 import re
@@ -19,15 +22,18 @@ from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Broker
 
 _MAX_LINES: Final = 20
-_USUAL: Final = "diskless.wal.puts.per.second"
-_CAP: Final = "diskless.wal.max.puts.per.second"
+_PUTS_SETTING: Final = "diskless.wal.puts.per.second"
+_MAX_PUTS_SETTING: Final = "diskless.wal.max.puts.per.second"
 _SOURCE_TASK: Final = re.compile(r"connector-producer-(?P<connector>.+)-\d+")
 # The largest round batch that the default `max.request.size` and `max.message.bytes` admit.
 _CONNECTOR_BATCH_BYTES: Final = 1_000_000
 
 
 async def producer_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
-    """Returns a finding for each producer of diskless topics and each broker on which it falls behind."""
+    """Returns a finding for each producer of diskless topics and each broker on which it falls behind.
+
+    Findings beyond the first `_MAX_LINES` are replaced by one that counts them.
+    """
 
     async def ask(broker: Broker, broker_id: int) -> Iterable[Finding]:
         response = await broker.list_producers_behind()
@@ -67,7 +73,7 @@ def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
     if producer.broker_setting:
         remedy += (
             f" {producer.broker_setting} limits the broker to {producer.puts_per_second:g} uploads"
-            f" a second; a higher {_CAP} also helps, and costs more PUTs."
+            f" a second; a higher {_MAX_PUTS_SETTING} also helps, and costs more PUTs."
         )
     requests = (
         "1 request" if producer.window_requests == 1 else f"{producer.window_requests} requests"
@@ -88,7 +94,10 @@ def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
 
 
 def _describe_waiting(producer: pb.ProducerBehind, broker_id: int) -> Finding:
-    """Says what a client that waits for each write gets, what that costs, and how to avoid the wait."""
+    """Returns the finding for a producer that waits for each write before it sends the next.
+
+    It gives the producer's rate, what the uploads cost, and how to avoid the wait.
+    """
     puts_per_s = producer.requests_per_second / max(1, producer.window_requests)
     cause = (
         f'producer "{producer.client_id}" ({producer.principal} at {producer.host}) waits for each write'
@@ -96,9 +105,7 @@ def _describe_waiting(producer: pb.ProducerBehind, broker_id: int) -> Finding:
     )
     remedy = "Let the application send on without waiting for each result."
     if producer.puts_per_second >= FREE_PUTS_PER_S:
-        cause += (
-            f" The broker uploads each at once ({_USUAL}), but the store and the commit are slow."
-        )
+        cause += f" The broker uploads each at once ({_PUTS_SETTING}), but the store and the commit are slow."
         remedy += " `aquifer store check` shows the time of a PUT."
     else:
         cost = DEFAULT_PRICES.of_requests(puts=puts_per_s * MONTH_S, gets=0)
@@ -106,20 +113,27 @@ def _describe_waiting(producer: pb.ProducerBehind, broker_id: int) -> Finding:
             f" Each needs a WAL upload, which comes to {cost:,.0f} {DEFAULT_PRICES.currency} a "
             "month at a cloud's list price."
         )
-        remedy += f" If the store's requests are free, set {_USUAL}={FREE_PUTS_PER_S} on the brokers instead."
+        remedy += f" If the store's requests are free, set {_PUTS_SETTING}={FREE_PUTS_PER_S} on the brokers instead."
     if producer.broker_setting:
         remedy += f" {producer.broker_setting} limits the broker to {producer.puts_per_second:g} uploads a second."
     return FindingCode.PRODUCER_BEHIND.found(f"producer {producer.client_id}", cause, remedy)
 
 
 def _client_remedy(producer: pb.ProducerBehind) -> str:
-    """Names the client's setting that helps. A source task of Kafka Connect takes it from its connector."""
+    """Returns a sentence on which of the producer's settings to change.
+
+    A source task of Kafka Connect, known by its client id, gets its settings from its connector.
+    """
     if task := _SOURCE_TASK.fullmatch(producer.client_id):
-        # More requests in flight could reorder its records, because it is not idempotent by default.
+        # More requests in flight are not advised: a task's producer is not idempotent by default,
+        # so they could reorder its records.
         where = f'in the configuration of connector "{task["connector"]}".'
         if producer.client_setting == "max.request.size":
             return f"Raise producer.override.max.request.size {where}"
-        if 2 * producer.window_bytes > _CONNECTOR_BATCH_BYTES * producer.window_requests:
+        is_over_half_the_advised_size = (
+            2 * producer.window_bytes > _CONNECTOR_BATCH_BYTES * producer.window_requests
+        )
+        if is_over_half_the_advised_size:
             return f"Raise producer.override.batch.size {where}"
         return f"Set producer.override.batch.size={_CONNECTOR_BATCH_BYTES} {where}"
     if producer.client_setting:
@@ -133,7 +147,10 @@ async def _ask_all(
     ask: Callable[[Broker, int], Awaitable[Iterable[Finding]]],
     task: str,
 ) -> list[Finding]:
-    """Collects the findings of the serving brokers. A failure is a finding too."""
+    """Calls `ask` with the client and id of each serving broker, and returns all the findings.
+
+    A failed call becomes a finding too, which says "cannot `task`".
+    """
 
     async def attempt(broker_id: int, address: str) -> Iterable[Finding]:
         try:

@@ -18,22 +18,29 @@ _REMEDY = "synchronize the clocks"
 async def clock_findings(session: Session, serving: set[str]) -> list[Finding]:
     """Returns a finding for each process whose clock is wrong. Only the metadata replicas in `serving` are asked."""
     replicas = [replica for replica in session.metadata_replicas if replica.address in serving]
-    lines = [line for lines in await in_parallel(map(_errors, replicas)) for line in lines]
-    return list(dict.fromkeys(lines))
+    findings = [
+        finding
+        for findings in await in_parallel(map(_replica_findings, replicas))
+        for finding in findings
+    ]
+    return list(dict.fromkeys(findings))
 
 
 def describe_skews(clocks: pb.DescribeClocksResponse, address: str) -> list[Finding]:
-    """The wrong clocks in the response of the metadata replica at an address."""
-    lines = []
+    """Returns a finding for each wrong clock in the response of the metadata replica at `address`."""
+    findings = []
     database_skew_ms = clocks.database_time_ms - clocks.service_time_ms
     is_database_off = abs(database_skew_ms) > CLOCK_TOLERANCE_MS
     if is_database_off:
-        lines.append(_line("PostgreSQL", database_skew_ms, f"metadata at {address}"))
+        findings.append(_skew_finding("PostgreSQL", database_skew_ms, f"metadata at {address}"))
+    # A process's skew is measured against the earlier of those two clocks.
     reference = "the metadata service" if is_database_off and database_skew_ms > 0 else "PostgreSQL"
-    return lines + [_line(skew.process, skew.skew_ms, reference) for skew in clocks.skews]
+    return findings + [
+        _skew_finding(skew.process, skew.skew_ms, reference) for skew in clocks.skews
+    ]
 
 
-async def _errors(metadata: Metadata) -> list[Finding]:
+async def _replica_findings(metadata: Metadata) -> list[Finding]:
     try:
         clocks = await metadata.describe_clocks()
     except AquiferError as error:
@@ -41,7 +48,7 @@ async def _errors(metadata: Metadata) -> list[Finding]:
     return describe_skews(clocks, metadata.address)
 
 
-def _line(process: str, skew_ms: int, reference: str) -> Finding:
+def _skew_finding(process: str, skew_ms: int, reference: str) -> Finding:
     direction = "ahead of" if skew_ms > 0 else "behind"
     # Rounded, so that a skew of eight days less the network's delay does not read 7d23h.
     amount = as_duration(round(abs(skew_ms), -3))

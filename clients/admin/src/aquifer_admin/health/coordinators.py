@@ -1,4 +1,10 @@
-"""The coordinators and their shards, for `aquifer status`."""
+"""Checks the batch coordinators and their shards, for `aquifer status`.
+
+A shard's journal is a series of *rounds*, numbered by their *sequence*. The *head* is the last
+round in the database, and the *mirror* is the journal's copy in the bucket. Each rebuild begins a
+new *generation* of rounds. A coordinator's *impediment* is what keeps it from taking shards, and
+its *load* is the share of a core that it uses.
+"""
 
 import asyncio
 from collections import Counter
@@ -77,7 +83,7 @@ class CoordinatorStatus:
     scopes: dict[Finding, Collection[int]] = field(default_factory=dict)
 
     def add(self, findings: Iterator[Finding], shards: Collection[int]) -> None:
-        """Adds findings that concern only some shards."""
+        """Adds findings that concern only `shards`. That the database is outdated concerns all shards."""
         for finding in findings:
             self.findings.append(finding)
             if finding.code != FindingCode.DATABASE_OUTDATED:
@@ -93,58 +99,68 @@ class CoordinatorStatus:
 
 
 async def coordinator_status(watch: ServiceWatch, snapshot: Snapshot) -> CoordinatorStatus:
-    """Checks the coordinators if a topic needs them. A failed lookup is a finding."""
-    found = CoordinatorStatus()
+    """Checks the coordinators if there is a coordinated topic. A failed lookup is a finding."""
+    status = CoordinatorStatus()
     if topics := [topic for topic in snapshot.topics if is_coordinated(topic.configs)]:
         # A linked topic joins the journal at its promotion.
-        ordered = (topic for topic in topics if link_of(topic.configs) is None)
-        partitions = Counter(info.shard for topic in ordered for info in topic.partitions)
+        in_journal = (topic for topic in topics if link_of(topic.configs) is None)
+        partitions = Counter(info.shard for topic in in_journal for info in topic.partitions)
         try:
-            await _check(watch, found, partitions)
+            await _check(watch, status, partitions)
         except AquiferError as error:
-            found.findings.append(failed_check("coordinators", Role.METADATA, error))
-    return found
+            status.findings.append(failed_check("coordinators", Role.METADATA, error))
+    return status
 
 
-async def _check(watch: ServiceWatch, found: CoordinatorStatus, partitions: Counter[int]) -> None:
+async def _check(watch: ServiceWatch, status: CoordinatorStatus, partitions: Counter[int]) -> None:
+    """Fills `status` with the coordinators, the shards and their findings.
+
+    `partitions` has the number of partitions in each shard.
+    """
     session = watch.session
     described = await session.metadata.describe_coordinators()
     if names := described.topics_without_log:
         cause = f"journal: the database has no log for partitions of {', '.join(names)}"
-        found.findings.append(FindingCode.JOURNAL_DAMAGED.found("journal", cause, _REBUILD))
-    # The mirror is read first, because it follows the head.
+        status.findings.append(FindingCode.JOURNAL_DAMAGED.found("journal", cause, _REBUILD))
+    # The mirror is read before the heads. It follows them, so a later reading could be ahead of
+    # them, and make the database look outdated.
     mirrored = None
     try:
         listing = _mirrored_sequences(session, described.cluster_id)
         mirrored = await watch.unless_silent(Role.STORAGE, listing)
     except AquiferError as error:
-        found.findings.append(failed_check("journal mirror", Role.STORAGE, error))
+        status.findings.append(failed_check("journal mirror", Role.STORAGE, error))
     shards = await _shards_once_claimed(session, has_coordinators=bool(described.addresses))
-    found.shards = [
+    status.shards = [
         _shard(shards, info, mirrored, partitions[info.shard]) for info in shards.shards
     ]
-    addresses = sorted({row.owner for row in found.shards if row.owner}.union(described.addresses))
+    addresses = sorted({row.owner for row in status.shards if row.owner}.union(described.addresses))
     states = await in_parallel(probe(session.broker(address)) for address in addresses)
-    found.coordinators = [
-        _coordinator(address, state, error, found.shards)
+    status.coordinators = [
+        _coordinator(address, state, error, status.shards)
         for address, (state, error) in zip(addresses, states, strict=True)
     ]
     working = [
         row
-        for row in found.coordinators
+        for row in status.coordinators
         if row.state is State.SERVING and row.address not in described.impediments
     ]
-    for row in found.coordinators:
-        found.add(_of_coordinator(row, described.impediments.get(row.address, "")), row.shards)
-        found.add(_of_load(row, working, found.shards), row.shards)
-    for info, shard in zip(shards.shards, found.shards, strict=True):
-        found.add(_of_shard(shards, info, shard), [info.shard])
-    found.findings += _of_lost_shards(shards, mirrored or {})
-    found.note = _note(len(working), found.shards)
+    for row in status.coordinators:
+        status.add(
+            _coordinator_findings(row, described.impediments.get(row.address, "")), row.shards
+        )
+        status.add(_load_findings(row, working, status.shards), row.shards)
+    for info, shard in zip(shards.shards, status.shards, strict=True):
+        status.add(_shard_findings(shards, info, shard), [info.shard])
+    status.findings += _lost_shard_findings(shards, mirrored or {})
+    status.note = _note(len(working), status.shards)
 
 
 async def _shards_once_claimed(session: Session, *, has_coordinators: bool) -> Shards:
-    """Reads the shards. One that is new, or was just handed over, gets the length of a lease to find its owner."""
+    """Reads the shards, first waiting up to one lease period for unclaimed ones to get an owner.
+
+    It waits only for a shard that is new or was just handed over, and only if coordinators run.
+    """
     for _ in range(round(LEASE_S / _CLAIM_POLL_S)):
         shards = await session.metadata.shards()
         if not (has_coordinators and any(map(_awaits_claim, shards.shards))):
@@ -173,6 +189,7 @@ def _coordinator(
 
 
 def _note(coordinators: int, shards: Sequence[ShardState]) -> str:
+    """Explains why some of the working `coordinators` take no load; empty if each can have a shard."""
     if not shards or coordinators <= len(shards):
         return ""
     if coordinators < SHARDING_COORDINATORS and all(row.load < BUSY_LOAD for row in shards):
@@ -186,16 +203,21 @@ def _note(coordinators: int, shards: Sequence[ShardState]) -> str:
     )
 
 
-def _of_load(
+def _load_findings(
     row: CoordinatorState, working: Sequence[CoordinatorState], shards: Sequence[ShardState]
 ) -> Iterator[Finding]:
+    """Yields a finding if the coordinator `row` is busy, with the remedy that fits the cause.
+
+    `working` has the coordinators that serve and have no impediment.
+    """
     if row.load < BUSY_LOAD:
         return
     name = f"coordinator at {row.address}"
     busiest = max((shard for shard in shards if shard.owner == row.address), key=attrgetter("load"))
     if busiest.load >= BUSY_LOAD:
-        remedy = _relief_of_shard(busiest, working)
+        remedy = _busy_shard_remedy(busiest, working)
     elif any(len(row.shards) - len(other.shards) > 1 for other in working):
+        # Another coordinator has at least two shards fewer.
         remedy = "the coordinators are evening out their shards; check again in a minute"
     else:
         remedy = f"add a coordinator, and more while this lasts; up to {len(shards)} can share the existing shards"
@@ -204,7 +226,7 @@ def _of_load(
     )
 
 
-def _relief_of_shard(busy: ShardState, working: Sequence[CoordinatorState]) -> str:
+def _busy_shard_remedy(busy: ShardState, working: Sequence[CoordinatorState]) -> str:
     """Says what helps a shard that would be busy on any coordinator."""
     steps = ["add a coordinator"] if all(other.load >= BUSY_LOAD for other in working) else []
     steps.append("add partitions to the shard's busiest topics; they get other shards")
@@ -214,8 +236,12 @@ def _relief_of_shard(busy: ShardState, working: Sequence[CoordinatorState]) -> s
     )
 
 
-def _of_lost_shards(shards: Shards, mirrored: dict[int, int]) -> Iterator[Finding]:
-    """Reports the shards that only the bucket has. A rebuild may have left out those of an earlier generation."""
+def _lost_shard_findings(shards: Shards, mirrored: dict[int, int]) -> Iterator[Finding]:
+    """Yields a finding for each shard that the mirror has and the database lacks.
+
+    `mirrored` has each shard's last mirrored round. A shard whose rounds are of an earlier
+    generation does not count, because a rebuild may have left it out.
+    """
     heads = {info.shard: info.head.sequence for info in shards.shards}
     for shard in sorted(mirrored.keys() - heads.keys()):
         if heads and generation_of(mirrored[shard]) >= generation_of(max(heads.values())):
@@ -225,7 +251,8 @@ def _of_lost_shards(shards: Shards, mirrored: dict[int, int]) -> Iterator[Findin
             )
 
 
-def _of_coordinator(row: CoordinatorState, impediment: str) -> Iterator[Finding]:
+def _coordinator_findings(row: CoordinatorState, impediment: str) -> Iterator[Finding]:
+    """Yields a finding if a coordinator is down, or runs but has an impediment."""
     name = f"coordinator at {row.address}"
     if row.state is not State.SERVING and row.role == "owner":
         remedy = "its partitions take no records until it is back or a standby takes over. Start it, or check its log"
@@ -244,7 +271,8 @@ def _of_coordinator(row: CoordinatorState, impediment: str) -> Iterator[Finding]
         )
 
 
-def _of_shard(shards: Shards, info: ShardInfo, row: ShardState) -> Iterator[Finding]:
+def _shard_findings(shards: Shards, info: ShardInfo, row: ShardState) -> Iterator[Finding]:
+    """Yields findings if a shard has no owner, is not served, is behind its mirror, or has a late checkpoint."""
     name = f"shard {info.shard}"
     if not row.owner:
         stopped = "its partitions" if shards.shards[1:] else "coordinated topics"
@@ -272,6 +300,7 @@ def _of_shard(shards: Shards, info: ShardInfo, row: ShardState) -> Iterator[Find
 def _shard(
     shards: Shards, info: ShardInfo, mirrored: dict[int, int] | None, partitions: int
 ) -> ShardState:
+    """Builds a shard's state. `mirrored` has each shard's last mirrored round, or is None if unknown."""
     return ShardState(
         shard=info.shard,
         # A rebuild holds the lease without an address.

@@ -25,39 +25,39 @@ _OVERDUE_S = 30.0
 async def check_database(
     session: Session, snapshot: Snapshot
 ) -> tuple[list[Finding], Durability | None]:
-    """Checks the database through every replica of the metadata service.
+    """Checks the database, and any recovery in progress, through every replica of the metadata service.
 
-    Returns the findings, and the weakest durability that one reports.
+    Returns the findings, and the weakest durability that any replica reports.
 
     Raises:
         AquiferError: no replica responds.
     """
     recovery = await session.metadata.describe_recovery()
-    described = list(filter(None, await in_parallel(map(_describe, session.metadata_replicas))))
+    states = list(filter(None, await in_parallel(map(_describe, session.metadata_replicas))))
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
-    found = [outdated(f"database: {state.error}", "") for state in described if state.error]
-    if recovery.outdated and not found:  # The replica that knows why may not have answered.
-        found.append(
+    findings = [outdated(f"database: {state.error}", "") for state in states if state.error]
+    if recovery.outdated and not findings:  # The replica that knows why may not have answered.
+        findings.append(
             outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
         )
-    found += [
+    findings += [
         FindingCode.DATABASE_BLOCKED.found("database", f"database: {blockage}", "")
-        for blockage in sorted({state.blockage for state in described if state.blockage})
+        for blockage in sorted({state.blockage for state in states if state.blockage})
     ]
     awaited = list(recovery.awaited_brokers)
     incomplete = partial(FindingCode.RECOVERY_INCOMPLETE.found, "recovery")
     if AWAITED_JOURNAL in awaited:
-        found.append(incomplete(f"recovery: {JOURNAL_PENDING}", ""))
+        findings.append(incomplete(f"recovery: {JOURNAL_PENDING}", ""))
     # Without topics this may be an Apache Kafka cluster, whose brokers never report.
     elif awaited and snapshot.topics:
-        found.append(incomplete(f"recovery: waiting for brokers {awaited} to start", ""))
-    found += [
+        findings.append(incomplete(f"recovery: waiting for brokers {awaited} to start", ""))
+    findings += [
         FindingCode.DATABASE_NOT_DURABLE.found("database", warning, "")
-        for state in described
+        for state in states
         for warning in state.warnings
     ]
-    if any(state.manifest_overdue_s > _OVERDUE_S for state in described):
-        found.append(
+    if any(state.manifest_overdue_s > _OVERDUE_S for state in states):
+        findings.append(
             FindingCode.MANIFEST_OVERDUE.found(
                 "cluster manifest",
                 (
@@ -67,29 +67,31 @@ async def check_database(
                 "start a storage service, or look for the loop `awaited manifests` in its log",
             )
         )
-    for refusal in sorted({state.watch_refusal for state in described}):
-        found += refusal_findings(refusal)
+    for refusal in sorted({state.watch_refusal for state in states}):
+        findings += refusal_findings(refusal)
     is_enforced = any(ENFORCED_ACLS_FEATURE in broker.features for broker in snapshot.brokers)
     if is_enforced and (await session.metadata.describe_access_control()).suspended:
         cause = (
             "ACLs and SCRAM users are suspended after a recovery, so only super users are served"
         )
         remedy = "review them, and see `aquifer access confirm`"
-        found.append(FindingCode.ACCESS_SUSPENDED.found("access", cause, remedy))
-    reported = (state.durability for state in described if state.durability)
+        findings.append(FindingCode.ACCESS_SUSPENDED.found("access", cause, remedy))
+    reported = (state.durability for state in states if state.durability)
     weakest = min(reported, key=lambda durability: durability.basis.strength, default=None)
-    return [*found, *_of_topics(snapshot)], weakest
+    return [*findings, *_topic_findings(snapshot)], weakest
 
 
 async def lost_segment_findings(session: Session) -> list[Finding]:
-    """Reports a database without segments beside a bucket with Apache Kafka's, which has no cluster
-    manifest to reveal that.
+    """Returns a finding if the database has no segments, but the bucket has some of Apache Kafka.
+
+    That means the database was lost or replaced, if the first stored segment was recorded by
+    another database. Apache Kafka has no cluster manifest that would reveal this.
     """
     if not (await session.metadata.sample_segments()).segments:
-        own = (await session.metadata.describe_owner()).cluster_id
+        own_cluster_id = (await session.metadata.describe_owner()).cluster_id
         async with session.storage.list_stored_segments.within(_LISTING_S).open() as listing:
             first = await anext(listing, None)
-        if first is not None and first.external and first.cluster_id != own:
+        if first is not None and first.external and first.cluster_id != own_cluster_id:
             cause = (
                 "database: it has no segments, but the bucket has some that Apache Kafka tiered "
                 "with another database"
@@ -99,7 +101,8 @@ async def lost_segment_findings(session: Session) -> list[Finding]:
     return []
 
 
-def _of_topics(snapshot: Snapshot) -> Iterator[Finding]:
+def _topic_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    """Yields findings for topics whose expiration is paused, and for obsolete internal topics."""
     if count := sum(map(is_expiration_paused, snapshot.topics)):
         yield FindingCode.EXPIRATION_PAUSED.found(
             "topics",

@@ -1,6 +1,6 @@
 """Warns of segments that Apache Kafka has deleted well within their topic's retention.
 
-It gives its plugins no reasons.
+Kafka does not tell its plugins why it deletes a segment, so this compares with the retention.
 """
 
 import math
@@ -14,34 +14,39 @@ from aquifer_admin.services.metadata import Metadata
 
 
 async def early_deletion_findings(peer: Metadata, apache: Apache) -> list[Finding]:
-    """Checks the tiered topics whose settings are known, unless a size limit may explain a deletion.
+    """Returns a finding for each partition whose segments Kafka has deleted before their time.
+
+    Only tiered topics whose settings are known are checked. A topic with a size limit is skipped,
+    because that limit may explain a deletion.
 
     Raises:
         AquiferError: the metadata service failed.
     """
     topics = {topic.topic_id: topic for topic in apache.topics if topic.is_tiered}
-    limits = {key: topic.settings.total for key, topic in topics.items() if topic.settings}
+    limits = {
+        topic_id: topic.settings.total for topic_id, topic in topics.items() if topic.settings
+    }
     retention_ms = {
-        key: int(limit.age_ms) if math.isfinite(limit.age_ms) else -1
-        for key, limit in limits.items()
+        topic_id: int(limit.age_ms) if math.isfinite(limit.age_ms) else -1
+        for topic_id, limit in limits.items()
         if math.isinf(limit.size_bytes)
     }
     if not retention_ms:
         return []
     deletions = (await peer.list_early_deletions(retention_ms=retention_ms)).partitions
-    starts = {
-        (key, log.where.partition): log.offsets.log_start_offset
-        for key in {deletion.topic_id for deletion in deletions}
-        for log in topics[key].logs
+    log_starts = {
+        (topic_id, log.where.partition): log.offsets.log_start_offset
+        for topic_id in {deletion.topic_id for deletion in deletions}
+        for log in topics[topic_id].logs
         if log.offsets
     }
     findings = []
     for deletion in deletions:
         name = topics[deletion.topic_id].name
         options = f"--as {shell_word(name[:240] + '-restored')}"
-        start = starts.get((deletion.topic_id, deletion.partition), 0)
-        # Later offsets are in other segments, or the audit reports them as missing.
-        if gone := range(deletion.start_offset, min(deletion.end_offset, start)):
+        log_start = log_starts.get((deletion.topic_id, deletion.partition), 0)
+        # Offsets from the log start on are in other segments, or the audit reports them as missing.
+        if gone := range(deletion.start_offset, min(deletion.end_offset, log_start)):
             findings.append(
                 FindingCode.SEGMENTS_DELETED_EARLY.found(
                     f"{name}-{deletion.partition}",

@@ -1,4 +1,8 @@
-"""Checks that forgetting brokers of Apache Kafka hides no danger."""
+"""Checks that `aquifer kafka forget` hides no danger.
+
+To *forget* a broker of Apache Kafka is to stop expecting its plugin's reports. A broker that runs
+with tiering off also stops reporting, and would lose tiered records as a leader.
+"""
 
 from aquifer_core.errors import PreconditionError
 
@@ -11,14 +15,17 @@ from aquifer_admin.services.connection import Session
 async def forgetting_warning(
     session: Session, cluster_id: str, broker_id: int | None
 ) -> str | None:
-    """Reads a cluster for `check_forgetting`. One that is not known has no warning."""
+    """Reads a cluster, and returns the warning of `check_forgetting`; None if it is unknown."""
     apache = await read_apache(session, await session.metadata.snapshot(), logs=False)
     cluster = next((own for own in apache.clusters if own.cluster_id == cluster_id), None)
     return check_forgetting(cluster, broker_id) if cluster else None
 
 
 def check_forgetting(cluster: ApacheCluster, broker_id: int | None) -> str | None:
-    """Returns a warning if Kafka was not asked about a broker that had tiered replicas. None as `broker_id` means all.
+    """Checks that a broker, or with None all brokers, can safely be forgotten.
+
+    Returns a warning if one of them had tiered replicas, and its current settings could not be
+    checked. Otherwise returns None.
 
     Raises:
         PreconditionError: one of the brokers runs, and would lose tiered records as a leader.
