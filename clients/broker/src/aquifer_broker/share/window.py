@@ -1,4 +1,9 @@
-"""The delivery state machine of one share partition, without I/O."""
+"""The delivery state machine of one share partition, without I/O.
+
+The state is a list of adjacent *ranges* (`span` in the code), each of consecutive offsets that are
+in the same state. `first` and `last` are always inclusive. To *archive* offsets is to make them
+complete without a delivery being accepted.
+"""
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -71,6 +76,7 @@ class _Range:
         return not self.complete and self.holder is None
 
     def matches(self, other: _Range) -> bool:
+        """Returns whether two ranges are in the same state, so that they can be merged."""
         if self.complete or other.complete:
             return self.complete and other.complete
         same_lock = (self.holder, self.deadline_ms) == (other.holder, other.deadline_ms)
@@ -138,9 +144,11 @@ class DeliveryWindow:
         now_ms: int,
         exact: bool = False,
     ) -> list[Acquired]:
-        """Locks available records among the batches that were read from an earlier `next_offset`.
+        """Locks up to `max_records` available records for a member, and returns their offsets.
 
-        Unless `exact`, the limits are rounded up to the end of a batch.
+        `batches` were read from the log at `fetch_offset`, which an earlier call of `next_offset`
+        returned. Unless `exact` is set, `max_records` and the window's size limit are rounded up to
+        the end of a batch.
         """
         acquired: list[Acquired] = []
         for span in self._available(fetch_offset, batches, exact=exact):
@@ -154,8 +162,9 @@ class DeliveryWindow:
                 self._split(min(span.first + max_records, span.last + 1))
             span.deliveries += 1
             span.holder, span.deadline_ms = member_id, now_ms + self.settings.lock_ms
-            continues = acquired and acquired[-1][1:] == (span.first - 1, span.deliveries)
-            first = acquired.pop().first_offset if continues else span.first
+            # Adjacent offsets with the same delivery count are returned as one entry.
+            extends_previous = acquired and acquired[-1][1:] == (span.first - 1, span.deliveries)
+            first = acquired.pop().first_offset if extends_previous else span.first
             acquired.append(Acquired(first, span.last, span.deliveries))
             max_records -= span.last - span.first + 1
             if max_records <= 0:
@@ -182,6 +191,10 @@ class DeliveryWindow:
             self._normalize()
 
     def _check_splits(self, acknowledgements: Sequence[Acknowledgement]) -> None:
+        """Raises `GroupError` if the acknowledgements would split the window into too many ranges.
+
+        Each adds at most two ranges, so they are counted exactly only near the limit.
+        """
         if len(self._ranges) + 2 * len(acknowledgements) > DELIVERY_RANGES.most:
             cuts = {offset for first, last, _ in acknowledgements for offset in (first, last + 1)}
             cuts -= {span.first for span in self._ranges}
@@ -192,6 +205,13 @@ class DeliveryWindow:
     def _held(
         self, member_id: str, acknowledgements: Sequence[Acknowledgement]
     ) -> list[tuple[_Range, AcknowledgeType]]:
+        """Returns each range that the acknowledgements cover, with its type of acknowledgement.
+
+        Ranges are split at the acknowledgements' bounds, but their state is not changed.
+
+        Raises:
+            GroupError: An offset has not been delivered, or the member does not hold its lock.
+        """
         changes = []
         for first, last, kind in acknowledgements:
             if last >= self.end_offset:
@@ -223,7 +243,12 @@ class DeliveryWindow:
             self._normalize()
 
     def _available(self, offset: int, batches: Iterable[Batch], *, exact: bool) -> Iterator[_Range]:
-        """Extends the window batch by batch, archiving offsets that have nothing to deliver."""
+        """Yields the available ranges within the batches, and extends the window over each batch.
+
+        `offset` is where the batches were read from. Offsets with nothing to deliver, in gaps
+        between batches or in undeliverable batches, are archived. It stops when the window is full;
+        with `exact`, that can be in the middle of a batch.
+        """
         for first, last, deliverable in batches:
             self._archive(offset, first - 1 if deliverable else last)
             offset = max(offset, last + 1)
@@ -271,7 +296,7 @@ class DeliveryWindow:
         return index
 
     def _normalize(self) -> None:
-        """Merges equal neighbours and advances the start offset."""
+        """Merges neighbouring ranges in the same state, and drops complete ranges from the front."""
         merged: list[_Range] = []
         for span in self._ranges:
             if not merged and span.complete:

@@ -1,5 +1,10 @@
-"""A leader's part in converting a topic to a coordinated one: rolling the log, having it tiered and
-verified, and reporting its bounds.
+"""A leader's part in converting a topic to a coordinated one.
+
+An attempt at a conversion goes through phases, which the topic's configs name. In TIERING, each
+leader rolls its log, waits until it is tiered up to that point (the *target* offset), and verifies
+that the store has it. In SEALED, when the topic takes no more records, it does the same for the
+rest of the log. It then stores the log's bounds (the *hand-over*), and reports them with the
+producer state. Throughout, leaders report their `Progress`, which says what they are waiting for.
 """
 
 import asyncio
@@ -73,9 +78,8 @@ class _Task:
 class Conversions:
     """Carries out the conversion phases that the cluster view names, while its context is open.
 
-    A new leader needs none of its state.
-
-    `announce` has the manager look for segments to copy.
+    `_tasks` has a task for each converting partition that this broker leads. A new leader needs
+    none of this state. `announce` has the manager look for segments to copy.
     """
 
     def __init__(
@@ -124,29 +128,37 @@ class Conversions:
             self.loop.wake()
 
     async def _run(self) -> None:
-        before = self._tasks
+        """Advances every converting partition by one step, and reports the progress that has changed.
+
+        Unchanged progress is reported again every `_REPEAT_S`. The loop keeps polling while any
+        topic is converting.
+        """
+        previous_tasks = self._tasks
         self._tasks = {task.replica.topic_id_partition: task for task in self._due_tasks()}
-        for where, task in before.items():
+        for where, task in previous_tasks.items():
             if self._tasks.get(where) is not task:
                 task.stop_verifying()
         tasks, now_s = list(self._tasks.values()), self._clock.monotonic_s()
         for task in tasks:
             if now_s >= task.repeat_s:
                 task.reported, task.repeat_s = None, now_s + _REPEAT_S
-        news: dict[TopicIdPartition, Progress] = {}
+        new_progress: dict[TopicIdPartition, Progress] = {}
         for start in range(0, len(tasks), _AT_ONCE):
-            some = tasks[start : start + _AT_ONCE]
-            results = zip(some, await asyncio.gather(*map(self._attempt, some)), strict=True)
-            news |= {task.replica.topic_id_partition: update for task, update in results if update}
-        await self._hand_over(news)
-        await self._client.report(list(news.values()))
-        for where, progress in news.items():
+            batch = tasks[start : start + _AT_ONCE]
+            results = zip(batch, await asyncio.gather(*map(self._attempt, batch)), strict=True)
+            new_progress |= {
+                task.replica.topic_id_partition: update for task, update in results if update
+            }
+        await self._hand_over(new_progress)
+        await self._client.report(list(new_progress.values()))
+        for where, progress in new_progress.items():
             self._tasks[where].reported = replace(progress, log=None)
         if self._topic_ids:
             await asyncio.sleep(_POLL_S + len(tasks) * _POLL_S_PER_PARTITION)
             self.loop.wake()
 
     def _due_tasks(self) -> Iterator[_Task]:
+        """Yields a task for each converting partition led here, and forgets topics that are not converting."""
         for topic_id in tuple(self._topic_ids):
             topic = self._view.topic_by_id(topic_id)
             if topic is None or (conversion := conversion_of(topic.configs)) is None:
@@ -158,14 +170,21 @@ class Conversions:
                     yield self._task_of(replica, conversion, info.leader_epoch)
 
     def _task_of(self, replica: Replica, conversion: Conversion, leader_epoch: int) -> _Task:
+        """Returns a partition's existing task, or a new one if the phase or the leadership has changed.
+
+        Under the same leadership, a new task keeps the earlier verification, unless tiering begins
+        anew.
+        """
         known = self._tasks.get(replica.topic_id_partition)
         if known and (known.replica is not replica or known.leader_epoch != leader_epoch):
             known = None
         if known and known.conversion == conversion:
             return known
         # What was verified before a pause between attempts, or in a conversion that was cancelled, does not count.
-        begins = conversion.phase is Phase.TIERING and conversion.failed_in is not Phase.TIERING
-        if known is None or begins:
+        begins_anew = (
+            conversion.phase is Phase.TIERING and conversion.failed_in is not Phase.TIERING
+        )
+        if known is None or begins_anew:
             verification = Verification(replica.log, leader_epoch, self._ports)
         else:
             verification = known.verification
@@ -203,6 +222,11 @@ class Conversions:
         return progress if progress != task.reported and self._is_current(task) else None
 
     async def _advance(self, task: _Task) -> Progress:
+        """Rolls the log if necessary, and returns what the partition waits for to reach its target.
+
+        In order, it waits for replication, for open transactions, for tiering and for the
+        verification.
+        """
         log = task.replica.log
         is_sealed = task.conversion.phase is Phase.SEALED
         # A sealed log may still get the marker of a transaction that began at the last moment.
@@ -210,21 +234,28 @@ class Conversions:
             task.stop_verifying()
             task.target_offset, task.is_announced = await log.roll_active(), False
         target = log.log_end_offset if is_sealed else task.target_offset
-        tiered = min(max(log.kept_start_offset, log.highest_offset_in_remote_storage + 1), target)
+        tiered_offset = min(
+            max(log.kept_start_offset, log.highest_offset_in_remote_storage + 1), target
+        )
         if log.high_watermark < target:
-            return _progress(task, Wait.REPLICAS, tiered, target)
+            return _progress(task, Wait.REPLICAS, tiered_offset, target)
         if log.last_stable_offset < target:
-            return _progress(task, Wait.TRANSACTIONS, tiered, target)
-        if tiered < target:
+            return _progress(task, Wait.TRANSACTIONS, tiered_offset, target)
+        if tiered_offset < target:
             if not task.is_announced:
-                # At the roll the segment may not have been stable, and the manager's next turn is far off.
+                # The manager may have skipped the segment at the roll, when it was not stable yet,
+                # and would not look again for a long time.
                 task.is_announced = True
                 self._announce(task.replica.topic_id_partition)
-            return _progress(task, Wait.TIERING, tiered, target)
+            return _progress(task, Wait.TIERING, tiered_offset, target)
         return self._verified(task, target)
 
     def _verified(self, task: _Task, target: int) -> Progress:
-        """Starts or polls the verification, which runs in the background because a repair can take long."""
+        """Starts or polls the verification up to `target`, and returns the partition's progress.
+
+        The verification runs in the background because a repair can take long. If it has failed,
+        the next call starts it again.
+        """
         verification = task.verification
         if task.verifying is None:
             work = verification.run(target, max_repeated=_REPEATED_LOOKUPS // len(self._tasks))
@@ -237,19 +268,26 @@ class Conversions:
         return _progress(task, waits_for, verification.offset, target)
 
     async def _with_log(self, log: Log, done: Progress) -> Progress:
-        """Adds the log's bounds and producer state, from which the coordinator's journal continues."""
+        """Returns the final progress `done` with the log's bounds and producer state added.
+
+        The coordinator's journal continues from those. If the epoch of the last record is unknown,
+        the result says instead that the partition waits for tiering.
+        """
         start, end = log.log_start_offset, done.target_offset
         if (epoch := log.last_record_epoch if start < end else -1) is None:
             return replace(done, waits_for=Wait.TIERING, tiered_offset=end - 1)
-        is_stamped = log.config.message_timestamp_type is TimestampType.LOG_APPEND_TIME
+        has_append_times = log.config.message_timestamp_type is TimestampType.LOG_APPEND_TIME
         producers = await asyncio.to_thread(
-            _stamped, log.producer_snapshot(), None if is_stamped else self._clock.now_ms()
+            _stamped, log.producer_snapshot(), None if has_append_times else self._clock.now_ms()
         )
         bounds = Bounds(done.leader_epoch, start, end, epoch)
         return replace(done, log=StoredLog(done.key, bounds, end, producers))
 
     async def _hand_over(self, news: dict[TopicIdPartition, Progress]) -> None:
-        """Stores the bounds of the logs that are done. Where that fails, the report says so instead."""
+        """Stores the bounds of the logs that are done, in one hand-over per topic.
+
+        Where that fails, the entries in `news` are replaced by ones that wait for the hand-over.
+        """
         done: defaultdict[KafkaUuid, dict[TopicIdPartition, SealedLog]] = defaultdict(dict)
         for where, progress in news.items():
             if progress.log is not None:
@@ -264,6 +302,7 @@ class Conversions:
                     news[where] = replace(news[where], waits_for=Wait.HAND_OVER, log=None)
 
     async def _store(self, topic_id: KafkaUuid, logs: dict[TopicIdPartition, SealedLog]) -> bool:
+        """Stores one topic's hand-over. Returns False if that fails, or if a task is out of date."""
         topic = self._view.topic_by_id(topic_id)
         if topic is None or not all(self._is_current(self._tasks[where]) for where in logs):
             return False
@@ -284,9 +323,10 @@ class Conversions:
 
 
 def _idle_progress(task: _Task) -> Progress | None:
-    """In a phase without work, reports whether the leader has its whole log.
+    """Returns the progress to report in a phase without work, or None if there is nothing new.
 
-    Only then can a compacted topic's conversion be cancelled.
+    Only a compacted topic reports then, to say whether the leader has its whole log locally. Its
+    conversion can be cancelled only if the leader does.
     """
     if not task.replica.log.config.compact:
         return None
@@ -308,7 +348,8 @@ def _progress(task: _Task, waits_for: Wait, tiered_offset: int, target_offset: i
 
 
 def _stamped(snapshot: bytes, now_ms: int | None) -> bytes:
-    """Stamps the producers with `now_ms` if given: the coordinator expires them by append time,
-    which a record's timestamp may not be.
+    """Returns a producer snapshot with its timestamps set to `now_ms`, or unchanged if that is None.
+
+    The coordinator expires producers by append time, which a record's timestamp may not be.
     """
     return with_timestamp(snapshot, now_ms) if snapshot and now_ms is not None else snapshot

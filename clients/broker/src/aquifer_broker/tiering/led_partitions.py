@@ -1,4 +1,8 @@
-"""A leader's part in the audit: where it reads its partitions' records, and what keeps consumers from them."""
+"""A leader's part in the audit, which checks that every offset of every partition is accounted for.
+
+The leader reports which of its offsets must be in remote segments, and *findings*: the problems
+that keep consumers from records. `led` is a partition that this broker leads and has loaded.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -30,7 +34,11 @@ _LATEST_EPOCHS: Final = 16
 
 
 class LedPartitions:
-    """The partitions that the view tells this broker to lead."""
+    """The partitions that the cluster view assigns to this broker as their leader.
+
+    `_stuck` has those that were still not loaded at the last audit. `hanging` finds the open
+    transactions whose outcome is lost.
+    """
 
     def __init__(
         self,
@@ -49,9 +57,11 @@ class LedPartitions:
     async def pages(
         self, topic: str, cluster_version: int
     ) -> AsyncIterator[pb.ListLedOffsetsResponse]:
-        """Yields the offsets and findings of the led partitions of one topic, or of all.
+        """Yields the offsets of the led partitions of one topic, or of all if `topic` is empty.
 
-        Other work runs between the pages.
+        The last page has the findings. Before it starts, it waits up to `_LOADING_S` for the view
+        to reach `cluster_version` and for partitions to load, except those known to be stuck. Other
+        work runs between the pages.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(_LOADING_S):
@@ -79,6 +89,7 @@ class LedPartitions:
         return led.log.diskless
 
     def _assigned(self, name: str) -> list[TopicIdPartition]:
+        """Returns the partitions that this broker should lead in a topic, or in all if `name` is empty."""
         return [
             topic.id_of(partition.partition)
             for topic in self._view.topics.values()
@@ -100,6 +111,11 @@ class LedPartitions:
         return info is not None and info.leader == self._node_id
 
     def _findings(self, assigned: Sequence[TopicIdPartition]) -> Iterator[Finding]:
+        """Yields the findings for the assigned partitions.
+
+        They report that the broker is refused as part of another cluster, and partitions that are
+        not loaded, have unreadable offsets, or have hanging transactions.
+        """
         broker = f"broker {self._node_id}"
         if self._identity and (refusal := self._identity.refusal):
             yield FindingCode.CLUSTER_MISMATCH.found(broker, f"{broker} is refused: {refusal}", "")
@@ -124,9 +140,9 @@ class LedPartitions:
                 yield _hanging(transaction, "is lost, and read_committed consumers stop there")
 
     def _hidden_findings(self) -> Iterator[Finding]:
-        """Yields what holds up tiering in the trash.
+        """Yields findings for unreadable offsets and hanging transactions of topics in the trash.
 
-        No consumer would notice, and the WAL files of that time would stay.
+        These hold up tiering, so WAL files would be kept, and no consumer would notice the problem.
         """
         for hosted in self._partitions.tended():
             if hosted.is_leader and not hosted.log.config.presence.is_audited:
@@ -151,6 +167,7 @@ def _hanging(transaction: OpenTransaction, effect: str) -> Finding:
 
 
 def _unreadable(log: Log) -> Iterator[Finding]:
+    """Yields a finding if the log has met an offset that cannot be read."""
     if failure := log.losses.unreadable(log.log_start_offset):
         (offset, reason), where = failure, log.topic_id_partition
         topic_id = None if log.config.presence.owns_name else where.topic_id
@@ -167,6 +184,11 @@ def _unreadable(log: Log) -> Iterator[Finding]:
 
 
 def _bounds(led: Partition) -> pb.LedBounds:
+    """Returns a leader's log end, high watermark and latest epochs for the audit.
+
+    The highest log start of all replicas is unset until every follower has reported its own. Epochs
+    are flattened into a list of alternating epoch and start offset.
+    """
     log, followers = led.log, led.followers.values() if isinstance(led, Replica) else ()
     starts = [log.log_start_offset, *(follower.log_start_offset for follower in followers)]
     return pb.LedBounds(
@@ -183,9 +205,11 @@ def _bounds(led: Partition) -> pb.LedBounds:
 
 
 def _offsets(led: Partition) -> pb.LedOffsets:
-    """Describes a led partition's offsets.
+    """Describes a led partition's offsets for the audit.
 
-    Released placeholders count as tiered even while local, because their WAL files may be gone.
+    Records below `untiered_offset` must be in remote segments, and `lineage` lists their epochs as
+    alternating epoch and start offset. Released placeholders count as tiered even while they are
+    still local, because their WAL files may be gone.
     """
     log = led.log
     untiered = max(log.local_log_start_offset, log.diskless.released_offset)

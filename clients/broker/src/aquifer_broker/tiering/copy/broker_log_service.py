@@ -62,11 +62,13 @@ class BrokerLogs:
         self.read_findings: Callable[[], Awaitable[Sequence[Finding]]] = _no_findings
 
     async def catch_up(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Waits until a leader's log has every record that was acknowledged; False if that fails,
-        or it is not led here.
+        """Waits until the log of a partition that this broker leads has every acknowledged record.
+
+        Returns False if that fails, or if the partition is not led here.
         """
         if not ((hosted := self._hosted(topic_id_partition)) and hosted.is_leader):
-            await self.wait_settled(_SETTLING_S)  # as while its topic moves to the trash
+            # It may be briefly without a leader, for example while its topic moves to the trash.
+            await self.wait_settled(_SETTLING_S)
         hosted = self._hosted(topic_id_partition)
         if hosted is None or not hosted.is_leader:
             return False
@@ -92,7 +94,9 @@ class BrokerLogs:
     async def copy_segment(
         self, metadata: RemoteLogSegmentMetadata, leader_epoch: int
     ) -> AsyncGenerator[int | CopyResult]:
-        """Uploads a rolled segment: bytes sent so far, then the result. A change of leader does not stop it.
+        """Uploads a rolled segment. Yields the bytes sent so far, and finally the result.
+
+        A change of leader does not stop the upload.
 
         Raises:
             NotLeaderError, StaleLeaderEpochError: Not the leader, or not in this epoch.
@@ -118,10 +122,11 @@ class BrokerLogs:
         highest_remote_offset: int | None,
         latest_epoch: int | None = None,
     ) -> int:
-        """Applies the remote offsets and triggers local retention; returns the log start offset.
+        """Raises a log's start and highest remote offset, and returns the resulting log start offset.
 
-        Lower values are ignored, and so are values for a lineage that ended in another `latest_epoch`: a
-        follower may have replaced its records since it was described.
+        Local retention is then applied. Offsets below the current ones are ignored. `latest_epoch`
+        is the log's last epoch as the manager saw it; if the log's differs, nothing is changed,
+        because a follower may have replaced its records since it was described.
 
         Raises:
             StaleLeaderEpochError: Another epoch is current.
@@ -155,6 +160,7 @@ class BrokerLogs:
         return await self._leader(topic_id_partition, leader_epoch).log.roll_active()
 
     def _current(self, topic_id_partition: TopicIdPartition, leader_epoch: int) -> Partition:
+        """Returns a hosted partition. Raises if it is not hosted, or has another leader epoch."""
         hosted = self._hosted(topic_id_partition)
         if hosted is None:
             raise RemoteResourceNotFoundError(
@@ -178,15 +184,19 @@ class BrokerLogs:
 def _describe(
     hosted: Partition, query: LogQuery, diskless_segment_ms: int | None
 ) -> LogDescription:
+    """Describes a log for the manager, with the segments that may be copied if the query asks.
+
+    If the start of an open transaction has been deleted, only segments before it are listed.
+    """
     log, offsets = hosted.log, hosted.log.offsets
     segments: Sequence[RolledSegment] = ()
     active = None
     if query.max_segments > 0:
         active = log.usage.active_segment(diskless_segment_ms)
         segments = log.copyable_segments(query.segments_from_offset, limit=query.max_segments)
-        if (undecided := log.undecided_deleted_offset) is not None:
-            segments = [segment for segment in segments if segment.end_offset < undecided]
-    kept = log.kept_start_offset
+        if (undecided_offset := log.undecided_deleted_offset) is not None:
+            segments = [segment for segment in segments if segment.end_offset < undecided_offset]
+    kept_start = log.kept_start_offset
     return LogDescription(
         topic_id_partition=query.topic_id_partition,
         leader=hosted.is_leader,
@@ -206,7 +216,7 @@ def _describe(
         active_segment=active,
         released_offset=log.rewritable_below,
         layout=layout_of(hosted),
-        deleted_from_offset=kept if kept < offsets.log_start_offset else None,
+        deleted_from_offset=kept_start if kept_start < offsets.log_start_offset else None,
     )
 
 

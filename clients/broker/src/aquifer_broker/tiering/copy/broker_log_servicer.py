@@ -46,15 +46,22 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def DescribeLogs(
         self, request: pb.DescribeLogsRequest, context: Context
     ) -> pb.DescribeLogsResponse:
+        """Describes the queried logs, after waiting for those that are asked to catch up.
+
+        A log that cannot catch up is reported as missing. Leader epochs that the caller already
+        knows are left out, and the size of the response is limited.
+        """
         queries = [log_query_from_pb(query) for query in request.logs]
         awaited = [query.topic_id_partition for query in queries if query.catch_up]
         caught_up = await asyncio.gather(*map(self._logs.catch_up, awaited))
         behind = {tip for tip, is_done in zip(awaited, caught_up, strict=True) if not is_done}
         logs, size_bytes = [], 0
-        for query, asked in zip(queries, request.logs, strict=True):
+        for query, query_pb in zip(queries, request.logs, strict=True):
             log = None if query.topic_id_partition in behind else self._logs.describe(query)
             logs.append(
-                description_without_known_epochs(query.topic_id_partition, log, asked.known_epochs)
+                description_without_known_epochs(
+                    query.topic_id_partition, log, query_pb.known_epochs
+                )
             )
             size_bytes += logs[-1].ByteSize()
             LOG_DESCRIPTIONS.check(size_bytes)
@@ -83,6 +90,10 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def FindWalOffsets(
         self, request: pb.FindWalOffsetsRequest, context: Context
     ) -> pb.FindWalOffsetsResponse:
+        """Returns the offsets that a led partition would lose without the given WAL files.
+
+        If the request names no files, it lists the files that the partition refers to instead.
+        """
         led, where = (
             await self._require_led(context),
             convert.tip_from_pb(request.topic_id_partition),
@@ -101,6 +112,11 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     async def EndHangingTransactions(
         self, request: pb.EndHangingTransactionsRequest, context: Context
     ) -> pb.EndHangingTransactionsResponse:
+        """Commits or aborts a producer's hanging transactions in the partitions led here.
+
+        The request may narrow that to one topic, or one partition.
+        """
+
         def is_meant(transaction: OpenTransaction) -> bool:
             return (
                 transaction.producer_id == request.producer_id

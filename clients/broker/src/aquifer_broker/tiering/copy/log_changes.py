@@ -16,7 +16,9 @@ _CHANGES_PER_PAGE: Final = 1000
 class LogChangeFeed:
     """Orders the hosted logs by their last change.
 
-    A caller keeps its own cursor, so a lost response or a second manager loses nothing.
+    Each change gets the next version number, and `_versions` has every log's latest one, in
+    ascending order. A cursor is this feed's id and the last version that the caller has seen. A
+    caller keeps its own cursor, so a lost response or a second manager loses nothing.
     """
 
     def __init__(self, hosted: Callable[[TopicIdPartition], Partition | None]) -> None:
@@ -41,18 +43,23 @@ class LogChangeFeed:
         self._logs.mark(topic_id_partition)
 
     def after(self, cursor: str) -> LogChanges:
-        """Returns the first page of the logs that have changed since a cursor. An unknown cursor lists all."""
+        """Returns a page of the logs that have changed since a cursor, oldest change first.
+
+        A cursor that is malformed, or from another feed, lists all logs.
+        """
         for tip in self._logs.take():
             self._versions.pop(tip, None)
             if _is_tiered_here(self._hosted(tip)):
                 self._version += 1
                 self._versions[tip] = self._version
-        feed_id, _, number = cursor.partition(" ")
-        known = (
-            int(number) if feed_id == self._id and number.isdecimal() and len(number) < 20 else 0
+        feed_id, _, version_text = cursor.partition(" ")
+        seen_version = (
+            int(version_text)
+            if feed_id == self._id and version_text.isdecimal() and len(version_text) < 20
+            else 0
         )
         newest_first = list(
-            takewhile(lambda item: item[1] > known, reversed(self._versions.items()))
+            takewhile(lambda item: item[1] > seen_version, reversed(self._versions.items()))
         )
         page = dict(reversed(newest_first[-_CHANGES_PER_PAGE:]))
         return LogChanges(

@@ -41,7 +41,11 @@ class LogUsages:
         )
 
     async def pages(self, topic: str) -> AsyncIterator[pb.ListLogUsageResponse]:
-        """The logs of one topic, or of all. Other work runs between the pages, of which there is at least one."""
+        """Yields the usage of the logs of one topic, or of all topics if `topic` is empty.
+
+        There is always at least one page, and other work runs between pages. When all topics are
+        listed, the first page also has the broker's recent traffic.
+        """
         logs = [
             partition.log
             for partition in self._hosted()
@@ -51,11 +55,14 @@ class LogUsages:
         cached_share = self._cached_share()
         log_dirs = {log.log_dir for log in logs if isinstance(log, PartitionLog)}
         log_dirs = log_dirs or {path for path, _, online in self._logs.log_dir_states() if online}
-        is_nearly_full = await on_disk(lambda: any(space_of(e).spare_bytes < 0 for e in log_dirs))
+        is_nearly_full = await on_disk(
+            lambda: any(space_of(log_dir).spare_bytes < 0 for log_dir in log_dirs)
+        )
         for start in range(0, len(logs) or 1, _PAGE_LOGS):
             page = pb.ListLogUsageResponse(wal_limits=self._wal_limits)
             page.is_disk_nearly_full = is_nearly_full
-            if not (start or topic):
+            is_first_page_of_all_topics = not (start or topic)
+            if is_first_page_of_all_topics:
                 _add_traffic(page.traffic)
             for log in logs[start : start + _PAGE_LOGS]:
                 if log.is_online:
@@ -64,9 +71,9 @@ class LogUsages:
             await asyncio.sleep(0)
 
     def _cached_share(self) -> float:
-        """Returns the cached bytes per byte of diskless segments.
+        """Returns the size of the WAL cache per byte of the hosted logs' diskless segments.
 
-        It is an average, because the cache's files mix partitions.
+        This average attributes the cache to logs, because the cache's files mix partitions.
         """
         if self.cache is None or not self.cache.size_bytes:
             return 0
@@ -75,6 +82,7 @@ class LogUsages:
         )
 
     def _add(self, page: pb.ListLogUsageResponse, log: Log, cached_share: float) -> None:
+        """Adds a log's usage to a page. Its disk bytes include its estimated part of the WAL cache."""
         where, config = log.topic_id_partition, log.config
         added = page.logs.add(
             topic_id=str(where.topic_id),

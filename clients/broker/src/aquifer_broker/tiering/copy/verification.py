@@ -58,6 +58,10 @@ class _Listed(NamedTuple):
 class Verification:
     """The verification of one log in one leader epoch.
 
+    A *pass* lists the remote segments, looks each up in the store, and has missing offsets copied
+    again. After a successful pass, `_seen_segments` counts the verified segments, and a later pass
+    may skip those that start below `_seen_below`.
+
     Attributes:
         offset: The offset that the current pass has reached, or the first offset that is lost.
         is_lost: Whether neither the store nor the leader has that offset.
@@ -74,13 +78,13 @@ class Verification:
         self._discarded: list[RemoteLogSegmentMetadata] = []
 
     async def run(self, end_offset: int, *, max_repeated: int) -> None:
-        """Returns once the store has the log from its start up to an offset, exclusive.
+        """Returns once the store has the log from its start up to `end_offset`, exclusive.
 
-        Repairs what it can, and waits for the rest.
+        It repeats passes with a backoff, repairing what it can and waiting for the rest.
 
         Args:
-            max_repeated: If earlier calls have seen more segments than this, those are not looked
-                up again.
+            max_repeated: The most segments to verify a second time. If earlier calls have verified
+                more than this, the first pass skips them.
         """
         delay_s = _RETRY_S
         while True:
@@ -90,7 +94,7 @@ class Verification:
             if seen_segments <= max_repeated:
                 seen_below = seen_segments = 0
             try:
-                if await self._pass(seen_below, end_offset):
+                if await self._verify_once(seen_below, end_offset):
                     self._seen_segments += seen_segments
                     return
             except (AquiferError, TimeoutError) as error:
@@ -99,8 +103,13 @@ class Verification:
             await asyncio.sleep(delay_s)
             delay_s = min(2 * delay_s, _MAX_RETRY_S)
 
-    async def _pass(self, from_offset: int, end_offset: int) -> bool:
-        """Looks at the segments that start at or after an offset. Returns whether they are all that the log needs."""
+    async def _verify_once(self, from_offset: int, end_offset: int) -> bool:
+        """Verifies the segments that start at or after `from_offset`, and returns whether they suffice.
+
+        They do if the intact ones cover the log up to `end_offset`, apart from accepted gaps; the
+        bad ones that end by then are discarded. If offsets are missing, a full pass has them copied
+        again.
+        """
         log = self._log
         if log.lacks_leader_epochs:
             return False
@@ -109,22 +118,29 @@ class Verification:
         wanted = range(max(from_offset, log.log_start_offset), end_offset)
         missing = without([wanted], [*accepted, *(listed.offsets for listed in good)])
         if missing:
-            if not from_offset:  # Otherwise a segment that starts earlier may have them.
+            # In a partial pass, a segment that was skipped may have the missing offsets.
+            is_full_pass = not from_offset
+            if is_full_pass:
                 await self._repair(missing)
             return False
         self.is_lost = False
         log.losses.note_read(wanted)
         self._discarded += [listed.segment for listed in bad if listed.offsets.stop <= end_offset]
         while self._discarded:
-            # It has to leave the store too, or a rebuild would record it again.
+            # The segment has to leave the store too, or a rebuild would record it again.
             await self._ports.manager.discard(self._discarded[-1], self._leader_epoch)
             self._discarded.pop()
+        # A later call must look again at the last good segment, and at the bad ones that were kept.
         unsettled = [*good[-1:], *(listed for listed in bad if listed.offsets.stop > end_offset)]
         self._seen_below = min((listed.segment.start_offset for listed in unsettled), default=0)
         self._seen_segments = len(good)
         return True
 
     async def _list(self, from_offset: int, end_offset: int) -> list[_Listed]:
+        """Returns the finished remote segments that start from `from_offset` up to `end_offset`.
+
+        Segments that share no offsets with the leader's log are left out.
+        """
         log = self._log
         if log.log_start_offset >= end_offset:
             return []
@@ -140,25 +156,29 @@ class Verification:
             ]
         lineage = _lineage(log)
         listed = (
-            _Listed(segment, _shared(segment, lineage, log.log_start_offset))
+            _Listed(segment, _offsets_in_lineage(segment, lineage, log.log_start_offset))
             for segment in finished
         )
         return [candidate for candidate in listed if candidate.offsets]
 
     async def _classify(self, listed: Sequence[_Listed]) -> tuple[list[_Listed], list[_Listed]]:
-        """Splits segments into those that are verified to hold the leader's records, and the others."""
+        """Splits segments into those that are verified to hold the leader's records, and the others.
+
+        `offset` advances for as long as all segments are good.
+        """
         good: list[_Listed] = []
         bad: list[_Listed] = []
         for start in range(0, len(listed), _AT_ONCE):
-            some = listed[start : start + _AT_ONCE]
-            results = await gather_all(map(self._is_intact, some))
-            for candidate, is_intact in zip(some, results, strict=True):
+            batch = listed[start : start + _AT_ONCE]
+            results = await gather_all(map(self._is_intact, batch))
+            for candidate, is_intact in zip(batch, results, strict=True):
                 (good if is_intact else bad).append(candidate)
             if not (bad or self.is_lost):
-                self.offset = max(self.offset, some[-1].offsets.start)
+                self.offset = max(self.offset, batch[-1].offsets.start)
         return good, bad
 
     async def _is_intact(self, listed: _Listed) -> bool:
+        """Returns whether a segment matches the leader's records, and the store can describe it."""
         if _differs(self._log, listed):
             return False
         try:
@@ -169,7 +189,10 @@ class Verification:
         return True
 
     async def _repair(self, missing: Sequence[range]) -> None:
-        """Copies the local segments that have any of these offsets."""
+        """Has the local segments that hold any of the `missing` offsets copied to the store again.
+
+        Missing offsets that are not in the local log either are recorded as lost.
+        """
         log, where = self._log, self._log.topic_id_partition
         lost = without(missing, [range(log.local_log_start_offset, log.log_end_offset)])
         self.is_lost = bool(lost)
@@ -199,8 +222,13 @@ def _lineage(log: PartitionLog) -> dict[int, range]:
     return {entry.epoch: range(*offsets) for entry, offsets in zip(entries, bounds, strict=True)}
 
 
-def _shared(segment: RemoteLogSegmentMetadata, lineage: dict[int, range], log_start: int) -> range:
-    """A segment's offsets from the log start on, up to where it leaves the lineage."""
+def _offsets_in_lineage(
+    segment: RemoteLogSegmentMetadata, lineage: dict[int, range], log_start: int
+) -> range:
+    """Returns a segment's offsets from `log_start` on, up to where it leaves the leader's lineage.
+
+    `lineage` has the leader's offsets by epoch.
+    """
     start = end = max(segment.start_offset, log_start)
     for epoch, (_, last) in segment.epoch_ranges().items():
         if end <= last:
@@ -208,16 +236,17 @@ def _shared(segment: RemoteLogSegmentMetadata, lineage: dict[int, range], log_st
                 break
             end = min(last + 1, lineage[epoch].stop)
             if end <= last:
-                break
+                break  # The leader's epoch ends before the segment's does.
     return range(start, end)
 
 
 def _differs(log: PartitionLog, listed: _Listed) -> bool:
-    """Whether the leader has all offsets of a segment, and the bucket must get its records instead.
+    """Returns whether a remote segment differs from the local log, and must be replaced from it.
 
-    Replicas of one lineage differ only in what compaction has removed, so sizes tell. A smaller log
-    that was never compacted is damaged, and replaces nothing. The records of placeholders are never
-    compacted, and may no longer be available.
+    Replicas of one lineage differ only in what compaction has removed, so comparing sizes is
+    enough. The result is False in three cases where the local log cannot replace the segment: it
+    lacks some of the offsets; it has placeholders there, whose records are never compacted and may
+    no longer be available; or it is smaller without ever being compacted, and so is damaged.
     """
     segment, offsets = listed
     if offsets.start < log.local_log_start_offset or any(
