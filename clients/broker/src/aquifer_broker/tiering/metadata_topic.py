@@ -1,4 +1,8 @@
-"""Creates and replicates the metadata topic, and keeps a broker from starting on the wrong back end."""
+"""Creates and replicates the metadata topic, and keeps a broker from starting on the wrong back end.
+
+The metadata of remote segments is kept either in PostgreSQL or in this Kafka topic, and all tiering
+brokers of a cluster must agree on which.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -61,7 +65,11 @@ class MetadataTopicKeeper:
         self.loop = SupervisedLoop("metadata topic replicas", self._add_replicas, interval_s=1.0)
 
     async def check(self) -> None:
-        """Raise `InvalidConfigurationError` if this broker must not use the topic."""
+        """Raises `InvalidConfigurationError` if this broker must not use the metadata topic.
+
+        If the topic is in use, it must match this broker's settings. Otherwise it must be possible
+        to create it, and no other tiering broker may be running without it.
+        """
         topic = find_metadata_topic(self._view.topics.values())
         if topic is not None and state_of(topic) is not TopicState.RETIRED:
             self._config.check_matches(topic)
@@ -100,6 +108,11 @@ class MetadataTopicKeeper:
             raise InvalidConfigurationError(f"remote.log.metadata.topic.*: {error}") from error
 
     async def _add_replicas(self) -> None:
+        """Reassigns the topic's partitions that have fewer replicas than wanted and possible.
+
+        Only the first live broker that uses the topic does this. Partitions that are being
+        reassigned already are skipped.
+        """
         topic = find_metadata_topic(self._view.topics.values())
         live = [broker for broker in self._view.live_brokers() if not broker.is_stateless]
         keepers = [broker.broker_id for broker in live if METADATA_TOPIC_FEATURE in broker.features]
@@ -120,7 +133,11 @@ class MetadataTopicKeeper:
 
 
 def _extended(partition: PartitionInfo, live: Sequence[BrokerInfo], factor: int) -> tuple[int, ...]:
-    """Add brokers, from unused racks first, and spread the preferred leaders."""
+    """Returns a partition's replicas, extended to `factor` brokers from `live`.
+
+    Brokers in unused racks are preferred. The choice and the order vary with the partition number,
+    which spreads the replicas and the preferred leaders.
+    """
     replicas = set(partition.replicas)
     while len(replicas) < factor:
         racks = {broker.rack for broker in live if broker.broker_id in replicas}

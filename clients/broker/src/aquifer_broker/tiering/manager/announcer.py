@@ -33,14 +33,17 @@ _FLUSH_WAIT_S: Final = 5.0
 class Announcer:
     """Keeps the manager's view of this broker's partitions up to date.
 
-    Every run compares the two and sends the difference, which recovers from lost messages and
-    manager restarts. Enter `loop` to run it.
+    Every run compares the hosted partitions with those last announced (`_announced`) and sends the
+    difference, which recovers from lost messages and manager restarts. A partition is *stopped*
+    when it is no longer hosted or tiered here. Enter `loop` to run it.
 
     Args:
-        broker_log_address: `host:port` of this broker's BrokerLogService, read at each registration.
-        hosted: The tiered partitions of this broker at the moment, among the given ones or (None) all.
-        delete_when_stopped: Whether the remote data of an announced partition is deleted,
-            because its tiering ended (`remote.log.delete.on.disable`).
+        broker_log_address: `host:port` of this broker's BrokerLogService, read at each
+            registration.
+        hosted: Returns this broker's tiered partitions among the given ones, or all of them for
+            None.
+        delete_when_stopped: Whether the remote data of an announced partition is deleted, because
+            its tiering ended (`remote.log.delete.on.disable`).
         are_deletions_recorded: Whether the cluster's metadata marks remote partitions when it
             deletes their topic or ends its tiering. The manager is then only prompted to look.
     """
@@ -117,9 +120,10 @@ class Announcer:
         self.loop.wake()
 
     async def flush_log_starts(self) -> None:
-        """Sends the pending log starts before a shutdown, since the manager takes them only from a leader.
+        """Sends the pending log starts before a shutdown, while this broker is still the leader.
 
-        Read replicas would otherwise serve the deleted records until the partition has a leader again.
+        The manager accepts them only from a leader. Read replicas would otherwise serve the deleted
+        records until the partition has a leader again.
         """
         try:
             async with asyncio.timeout(_FLUSH_WAIT_S):
@@ -129,6 +133,9 @@ class Announcer:
 
     async def run_once(self) -> None:
         """Registers if needed and sends all pending changes.
+
+        If the manager has forgotten this broker, it registers again and starts over, for up to
+        `_TRIES` attempts.
 
         Raises:
             AquiferError: The manager did not respond or refused; the next run sends the rest.
@@ -148,6 +155,7 @@ class Announcer:
                 return
 
     async def _register(self) -> None:
+        """Registers with the manager, unless this broker is registered with the current instance."""
         if self._registration is not None and not self._manager.has_moved:
             return
         self._registration = None
@@ -165,6 +173,10 @@ class Announcer:
         )
 
     async def _announce(self) -> None:
+        """Sends what has changed in the partitions that were marked, or periodically in all of them.
+
+        After a failure, the next call compares all partitions.
+        """
         # Reset first, so that a change during the calls below triggers another comparison.
         changed, self._changed = self._changed, set()
         if time.monotonic() >= self._compare_due_s:
@@ -183,14 +195,15 @@ class Announcer:
             raise
 
     async def _send(self, changes: Announcement) -> None:
+        """Sends stopped partitions, new roles and changed configs in batches, and then deletions."""
         await self._stop(changes.stopped)
         for start in range(0, len(changes.roles), _ROLES_PER_CALL):
             roles = changes.roles[start : start + _ROLES_PER_CALL]
             await self._manager.announce(roles)
             self._note(roles)
         configs = iter(changes.configs.items())
-        while some := dict(islice(configs, _ROLES_PER_CALL)):
-            await self._manager.change_configs(some)
+        while batch := dict(islice(configs, _ROLES_PER_CALL)):
+            await self._manager.change_configs(batch)
         self._note(changes.configured)
         # Last, because it fails while metadata is unavailable and must not block the rest.
         await self._delete()
@@ -200,6 +213,7 @@ class Announcer:
         self._announced |= {role.topic_id_partition: role for role in roles}
 
     async def _stop(self, gone: Sequence[PartitionRole]) -> None:
+        """Tells the manager that partitions have stopped, and queues any deletion of their remote data."""
         self._deletions |= {
             role.topic_id_partition for role in gone if self._delete_when_stopped(role)
         }
@@ -209,17 +223,19 @@ class Announcer:
             await self._stop_some(stopped[start : start + _ROLES_PER_CALL], delete_remote=False)
 
     async def _delete(self) -> None:
+        """Asks the manager to delete the remote data of queued partitions that are no longer hosted."""
         hosted = {role.topic_id_partition for role in self._hosted(self._deletions)}
         deletions = sorted(self._deletions - hosted)
         if deletions and self._are_deletions_recorded:
-            # Naming them would cost a write each, and a late one would record a forgotten topic again.
+            # An empty list only prompts the manager. Naming the partitions would cost a write each,
+            # and a late write would record a topic again that metadata has already forgotten.
             await self._manager.stop((), delete_remote=True)
             self._deletions.difference_update(deletions)
             return
         for start in range(0, len(deletions), _DELETIONS_PER_CALL):
-            some = deletions[start : start + _DELETIONS_PER_CALL]
-            await self._stop_some(some, delete_remote=True)
-            self._deletions -= set(some)
+            batch = deletions[start : start + _DELETIONS_PER_CALL]
+            await self._stop_some(batch, delete_remote=True)
+            self._deletions -= set(batch)
 
     async def _stop_some(self, some: Sequence[TopicIdPartition], *, delete_remote: bool) -> None:
         await self._manager.stop(some, delete_remote=delete_remote)
@@ -233,11 +249,12 @@ class Announcer:
                 del self._log_starts[tip]
 
     async def _heartbeat(self) -> None:
+        """Sends a heartbeat if one is due, or if there are rolled segments or a new copy rate to report."""
         rate = self._copy_rate
         is_new_rate = rate != self._announced_copy_rate
         if not (self._rolled or is_new_rate) and time.monotonic() < self._heartbeat_due_s:
             return
-        # The others, and segments rolled during the call, are announced by the next one.
+        # Partitions beyond the limit, and those that roll during the call, go with the next heartbeat.
         rolled = set(islice(self._rolled, _ROLLED_PER_CALL))
         self._rolled -= rolled
         try:

@@ -39,8 +39,9 @@ class Registration:
 class ManagerClient:
     """A broker's client of the manager. Methods raise the manager's errors, or `UnavailableError`.
 
-    A broker's announcements stick to one available replica. So do a partition's reads, to use its
-    index cache.
+    The manager may run as several replicas. A broker's announcements stick to one available
+    replica, and the broker *has moved* if that is not the replica that it registered with. A
+    partition's reads also stick to one replica, to use its index cache.
     """
 
     def __init__(
@@ -71,10 +72,10 @@ class ManagerClient:
     async def register(
         self, broker_log_address: str, copy_bytes_per_second: int | None = None
     ) -> Registration:
-        """Registers this broker. Idempotent.
+        """Registers this broker with the manager. Idempotent.
 
-        After a move it takes a new incarnation, so that no manager goes on with the roles and
-        settings that it knew before.
+        If the broker has moved to another manager replica, it takes a new incarnation id, so that
+        no manager goes on with the roles and settings that it knew before.
         """
         if self.has_moved:
             self.incarnation = str(KafkaUuid.random())
@@ -117,7 +118,7 @@ class ManagerClient:
         """Announce the partitions that this broker leads and follows. Idempotent.
 
         Raises:
-            RemoteResourceNotFoundError: (BROKER_NOT_FOUND) as `heartbeat`.
+            RemoteResourceNotFoundError: (BROKER_NOT_FOUND) This broker must register again.
         """
         await self._call(
             self._manager.on_leadership_change,
@@ -205,9 +206,10 @@ class ManagerClient:
         request: Req,
         deadline_s: float = _CALL_DEADLINE_S,
     ) -> Res:
-        """Calls the manager that this broker registers with, once."""
+        """Sends a request to the manager replica that this broker's announcements go to, without retry."""
         if self.has_moved:
-            # That manager misses this call, even if it is soon back.
+            # The replica that this broker registered with misses this call. So `has_moved` must
+            # stay true even if that replica is soon back.
             self._registered_at = _NOWHERE
         return await call.within(deadline_s).retrying(False).routed_by(self._affinity).send(request)
 
@@ -251,7 +253,7 @@ class ManagerClient:
         local_log_start_offset: int,
         deadline_s: float,
     ) -> TimestampAndOffset | None:
-        """First remote record at or after a time; None: none is remote."""
+        """Returns the first remote record at or after a time, or None if no such record is remote."""
         found = await self._reads.find_offset(
             topic_id_partition,
             lineage,

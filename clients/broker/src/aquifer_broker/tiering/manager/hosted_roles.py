@@ -19,8 +19,11 @@ class HostedRoles:
         self._partitions = partitions
 
     def roles(self, among: Iterable[TopicIdPartition] | None = None) -> Iterator[PartitionRole]:
-        """Every tiered partition, led or followed, whose lineage is known: without it remote
-        segments would appear to be outside it. The journal, not the manager, serves the copies that do not lead.
+        """Yields the roles of this broker's tiered partitions, or only of those in `among`.
+
+        A log whose leader epochs are unknown is left out, because all its remote segments would
+        appear to be outside its lineage. So is a coordinated partition that this broker does not
+        lead, because the journal serves it rather than the manager.
         """
         partitions = (
             self._partitions.tended() if among is None else filter(None, map(self.find, among))
@@ -54,9 +57,11 @@ class HostedRoles:
         return self._partitions.find(topic_id_partition)
 
     def _config(self, config: LogConfig) -> TopicConfig:
-        # A linked log starts where its source does.
+        """Returns the settings of a topic that the manager needs."""
+        # Retention is off without the delete policy, and for a linked log, which starts where its
+        # source does.
         if config.is_linked or not config.delete:
-            # Also the manager's own limits give way to a topic's.
+            # The remote limits are set too, because a topic's values override the manager's own.
             config = replace(
                 config,
                 retention_ms=-1,

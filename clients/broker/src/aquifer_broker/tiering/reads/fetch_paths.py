@@ -1,10 +1,12 @@
 """Direct and manager-proxied paths of a remote fetch (`aquifer.remote.fetch.path`).
 
+On both paths the manager makes a *plan*, which says which remote segment to read and how much.
+
 The direct path is the default, because relaying the bytes through the manager costs CPU time and
 does not isolate brokers from storage, to which they upload. If aborted transactions cannot matter
-and no fetch quota applies, one plan serves several reads. It is valid only with the lineage and the
-local log start that the broker had before it asked, and is dropped when a planned segment has been
-deleted.
+and no fetch quota applies, a plan is *reusable* for several reads. It is then valid only with the
+lineage and the local log start that the broker had before it asked, and is dropped when a planned
+segment has been deleted.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -84,7 +86,12 @@ class DirectFetchPath:
         self._runs = PlannedRuns()
 
     async def fetch(self, request: RemoteFetch, deadline_s: float) -> FetchedRecords:
-        """See `FetchPath`. A gap at a segment's end is skipped: then the plan is the next segment's."""
+        """Reads records from one remote segment, and returns them with their plan.
+
+        If the segment has no records from the fetch offset on, the read continues after that gap,
+        and the returned plan is the next segment's. A plan without a segment means that nothing was
+        read.
+        """
         reader = PlanReader(
             storage=self._storage, lineage=request.epochs, min_one_batch=request.min_one_batch
         )
@@ -103,10 +110,12 @@ class DirectFetchPath:
     async def _read(
         self, reader: PlanReader, request: RemoteFetch, deadline_s: float
     ) -> FetchedRecords:
+        """Reads with a cached plan or a new one, and plans once more if the segment has been deleted."""
         plan = self._runs.plan(request)
         if plan is None:
             plan = await self._planned(request, deadline_s)
-        else:  # the manager counts those it plans
+        else:
+            # The manager counts the fetches that it plans, so the others are counted here.
             _BY_EARLIER_PLAN.add(1, request.topic_id_partition.topic)
         try:
             return await _read_plan(reader, plan, request)
@@ -119,6 +128,10 @@ class DirectFetchPath:
     async def _planned(
         self, request: RemoteFetch, deadline_s: float, *, fresh: bool = False
     ) -> FetchPlan:
+        """Asks the manager for a plan, and offers it to the cache of plans.
+
+        `fresh` bypasses the manager's caches.
+        """
         until_s = self._runs.begin()
         plan = await self._manager.plan_fetch(
             request, deadline_s, reach_bytes=self._runs.reach_bytes(request), fresh=fresh
@@ -128,9 +141,11 @@ class DirectFetchPath:
 
 
 async def _read_plan(reader: PlanReader, plan: FetchPlan, request: RemoteFetch) -> FetchedRecords:
-    """Reads a plan, and continues to the segment's end if little would remain, which saves a request.
+    """Reads the records of a plan.
 
-    A single-use plan is never extended: its aborted transactions and quota cover only the planned bytes.
+    If little of the segment would remain, a reusable plan is extended to the segment's end, which
+    saves a request. A single-use plan never is, because its aborted transactions and quota cover
+    only the planned bytes.
     """
     if plan.segment is None:
         return FetchedRecords(plan=plan, pieces=())

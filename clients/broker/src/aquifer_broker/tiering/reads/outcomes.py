@@ -1,4 +1,8 @@
-"""Keeps aborted records hidden, whatever has become of the segments after theirs."""
+"""Keeps aborted records hidden, even if the later segment with their abort marker is lost.
+
+A segment's producer snapshot lists the transactions that are open at its end, with their outcome if
+that was known. A *gap* is a range of offsets whose records are lost.
+"""
 
 from collections.abc import Sequence
 from itertools import chain
@@ -33,31 +37,36 @@ class SegmentOutcomes:
     async def hidden(
         self, log: Log, segment: RemoteLogSegmentMetadata
     ) -> Sequence[AbortedTransaction]:
-        """The transactions that are open at a segment's end, and either abort or reach a gap without a known outcome.
+        """Returns the transactions that are open at a segment's end, and must be treated as aborted.
+
+        These are the transactions known to abort, and those of unknown outcome that are still open
+        where the next gap begins, since their markers may be lost in it.
 
         Raises:
             AquiferError: The segment is damaged, or a service is unavailable.
         """
         aborted, undecided = await self._open_at_end(segment)
-        later = (
+        later_gap_starts = (
             gap.start_offset for gap in log.losses.gaps() if gap.start_offset > segment.end_offset
         )
-        if not undecided or (gap_start := min(later, default=None)) is None:
+        if not undecided or (gap_start := min(later_gap_starts, default=None)) is None:
             return aborted
         epoch = log.leader_epochs.epoch_for_offset(gap_start - 1)
-        last = (
+        before_gap = (
             None
             if epoch is None
             else await self._metadata.remote_log_segment_metadata(
                 log.topic_id_partition, epoch, gap_start - 1
             )
         )
-        if last is None or last.end_offset >= gap_start:
+        if before_gap is None or before_gap.end_offset >= gap_start:
             return aborted  # No segment is lost there.
-        starts = {transaction.first_offset for transaction in chain(*await self._open_at_end(last))}
+        open_at_gap = {
+            transaction.first_offset for transaction in chain(*await self._open_at_end(before_gap))
+        }
         return [
             *aborted,
-            *(transaction for transaction in undecided if transaction.first_offset in starts),
+            *(transaction for transaction in undecided if transaction.first_offset in open_at_gap),
         ]
 
     async def _open_at_end(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd:
@@ -65,9 +74,10 @@ class SegmentOutcomes:
         return await self._snapshots.get(segment.segment_id.id, lambda: self._read(segment))
 
     async def _read(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd:
-        """Reads a segment's open transactions.
+        """Reads the transactions that are open at a segment's end from its producer snapshot.
 
-        Without a valid snapshot, the later transaction indexes alone decide them.
+        Without a valid snapshot the result is empty, and the transaction indexes of later segments
+        alone decide what is aborted.
         """
         snapshot = await fetch_producer_snapshot(self._storage, segment)
         try:

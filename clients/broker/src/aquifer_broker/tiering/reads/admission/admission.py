@@ -1,4 +1,7 @@
-"""The one place where a broker refuses or delays a remote read."""
+"""The one place where a broker refuses or delays a remote read.
+
+A *source* is the cluster whose records a read replica serves; it may limit the replica's reads.
+"""
 
 import asyncio
 import math
@@ -134,9 +137,10 @@ class ReadAdmission:
         self._is_admitting = False
 
     def allows_read_ahead(self, reader: Hashable, size_bytes: int) -> bool:
-        """Whether bytes that no fetch has asked for would leave enough for those that fetches want.
+        """Returns whether a read-ahead of this size may start without harming reads that fetches want.
 
-        They must leave half of the budget, and delay other reads by at most a second of the rate.
+        It must leave half of the budget free, and delay other reads by at most a second of the
+        rate. There is no read-ahead while the source is refusing reads.
         """
         rate = self._rate.rate
         return (
@@ -147,7 +151,12 @@ class ReadAdmission:
         )
 
     def should_evict(self, finished: Ticket, reader: Hashable, size_bytes: int) -> bool:
-        """Whether the result of a finished read should be dropped, to admit a reader's new read."""
+        """Returns whether the result of `finished` should be dropped to admit a new read of `reader`.
+
+        A reader's own result is dropped whenever its new read does not fit. Another reader's is
+        dropped only if the whole budget is full, and `reader` has less than its share. A result
+        that a fetch is waiting for is kept.
+        """
         if finished.waiting_fetches:
             return False
         if self._source.is_limited and finished.was_wanted_within(_KEPT_UNDER_SOURCE_LIMIT_S):
@@ -174,7 +183,10 @@ class ReadAdmission:
         return Ticket(reader=reader, reserved_bytes=size_bytes, turn=turn, wanted_s=_loop_time_s())
 
     async def run[T: _Sized](self, ticket: Ticket, read: Callable[[], Awaitable[T]]) -> T:
-        """Calls `read` in the ticket's turn, and again after each refusal of a read replica's source.
+        """Waits for the ticket's turn, calls `read`, and returns its result.
+
+        If a read replica's source refuses the read, it is queued and tried again. On success, the
+        ticket's reservation becomes the size of the result.
 
         Raises:
             QuotaExceededError: (FETCH_QUOTA) The rate is used up, or the read was dropped from the
@@ -197,7 +209,8 @@ class ReadAdmission:
     def awaiting(self, ticket: Ticket) -> Iterator[None]:
         """Records that a fetch waits for a read during the block."""
         if not (ticket.has_result or ticket.turn.is_held):
-            # The reader takes none of its other results meanwhile, so it would wait for itself.
+            # This read still needs a turn. The reader fetches none of its finished reads while it
+            # waits, so their turns are ended, or it would wait for itself.
             for finished in [other for other in self._lingering if other.reader is ticket.reader]:
                 self._end_turn(finished)
         ticket.waiting_fetches += 1
@@ -226,6 +239,7 @@ class ReadAdmission:
         self._budget.release(ticket.reader, ticket.reserved_bytes)
 
     async def _read_in_turn[T: _Sized](self, ticket: Ticket, read: Callable[[], Awaitable[T]]) -> T:
+        """Takes a turn and reads. After each refusal by the source, it pauses and queues again."""
         while True:
             await self._take_turn(ticket)
             try:
@@ -237,6 +251,12 @@ class ReadAdmission:
             await asyncio.sleep(pause_s)
 
     async def _take_turn(self, ticket: Ticket) -> None:
+        """Waits for the ticket's turn.
+
+        While the source limits reads, a read that no fetch has wanted recently is dropped instead,
+        with `QuotaExceededError`.
+        """
+
         def is_abandoned() -> bool:
             return self._source.is_limited and not ticket.was_wanted_within(_WANTED_FOR_S)
 
@@ -248,7 +268,11 @@ class ReadAdmission:
             self._sampling.wake()
 
     async def _read_at_rate[T: _Sized](self, ticket: Ticket, read: Callable[[], Awaitable[T]]) -> T:
-        """Reads unless the rate is used up. Only the bytes that arrive count, for rate and turn."""
+        """Calls `read`, or raises `QuotaExceededError` if the rate is used up.
+
+        The reserved bytes that do not arrive are refunded to the rate, and to the reader's account
+        in the fair queue.
+        """
         if wait_s := self._rate.delay_s():
             ticket.turn.refund(ticket.reserved_bytes)
             raise QuotaExceededError(

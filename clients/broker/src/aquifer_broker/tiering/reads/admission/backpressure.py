@@ -1,4 +1,8 @@
-"""Limits remote reads while they delay producers and local consumers on the event loop."""
+"""Limits remote reads while they delay producers and local consumers on the event loop.
+
+Those clients are the *hot traffic*. A remote read must hold a *turn* in the `FairQueue` to run, so
+limiting the turns limits how many reads run at once.
+"""
 
 import asyncio
 import math
@@ -87,9 +91,10 @@ class ReadBackpressure:
         self._read_bytes += size_bytes
 
     async def sample(self, queue: FairQueue) -> None:
-        """Samples one window, and applies the new limit to the queue.
+        """Measures one window, updates the limit from it, and lets the queue give out any new turns.
 
-        If no turn was held since the last call, it records idle time and returns at once.
+        A window without hot traffic counts as idle time. If no turn was held since the last call,
+        this records idle time and returns at once.
         """
         if not queue.peak_held:
             self._limit.idle(IDLE_INTERVAL_S)
@@ -153,8 +158,9 @@ class Window:
 class ReadLimit:
     """A limit that halves after each late window, and grows by one each second otherwise (AIMD).
 
-    Halving starts from the turns in use, to take effect quickly. Reads below 16 MiB/s use almost no
-    CPU, so the delay then has another cause, and the limit grows with each window. This spares the
+    A window is *late* if the event loop's delay in it exceeds the target. Halving starts from the
+    turns in use, to take effect quickly. Reads below 16 MiB/s are *cheap*: they use almost no CPU,
+    so the delay then has another cause, and the limit grows with each window. This spares the
     readers of a slow store. The limit survives a minute of inactivity, for intermittent clients.
 
     Attributes:
@@ -179,7 +185,7 @@ class ReadLimit:
         return self.value < self._max_reads
 
     def seen(self, window: Window) -> None:
-        """Records a window with both remote reads and hot traffic."""
+        """Adjusts the limit after a window that had both remote reads and hot traffic."""
         self._idle_s = 0.0
         rate = window.read_bytes / window.seconds
         self._bytes_per_s += _SMOOTHING * (rate - self._bytes_per_s)

@@ -1,4 +1,8 @@
-"""The queue in which remote reads wait for their turns."""
+"""The queue in which remote reads wait for their turns.
+
+A *turn* is a read's permission to run, and a *reader* is a client's connection. A waiting read is
+*abandoned* if no fetch wants it any more.
+"""
 
 import asyncio
 import itertools
@@ -12,29 +16,32 @@ from cachetools import LRUCache
 
 _MAX_READERS: Final = 1000
 """The most readers whose bytes are remembered. A forgotten one counts as new."""
-_MOVING_FOR_S: Final = 5.0
+_NEWEST_FIRST_FOR_S: Final = 5.0
 
 
 @dataclass(slots=True, eq=False)
 class _Reader:
-    """The bytes that a reader has been given, and its waiting reads, oldest first."""
+    """The bytes that a reader has been given, and its waiting reads, oldest first.
+
+    Until `moving_until_s`, its newest read runs first.
+    """
 
     given_bytes: int = 0
     waiters: list[_Waiter] = field(default_factory=list)
     moving_until_s: float = -math.inf
 
     def pop_next(self) -> Turn | None:
-        """Wakes and returns the read to run next, after dropping those that are abandoned.
+        """Drops the abandoned reads, and then wakes the next read and returns its turn, if there is one.
 
-        That is the oldest read, or the newest if the reader has just abandoned some. librdkafka
-        begins each fetch with the next partition, so if not all partitions fit into a response, it
-        soon stops asking for the oldest.
+        The next read is the oldest, or the newest if the reader has recently abandoned some.
+        librdkafka begins each fetch with the next partition, so if not all partitions fit into a
+        response, it soon stops asking for the oldest.
         """
         now_s = asyncio.get_running_loop().time()
         for waiter in [waiter for waiter in self.waiters if waiter.is_abandoned()]:
             self.waiters.remove(waiter)
             waiter.decided.set()
-            self.moving_until_s = now_s + _MOVING_FOR_S
+            self.moving_until_s = now_s + _NEWEST_FIRST_FOR_S
         if not self.waiters:
             return None
         waiter = self.waiters.pop(-1 if now_s < self.moving_until_s else 0)
@@ -67,8 +74,8 @@ class FairQueue:
 
     The next turn goes to the waiting reader that has been given the fewest bytes, however many
     partitions it reads and however large its reads are (start-time fair queuing). The *front* is
-    the count that the last reader had when it got its turn. A reader that begins to wait starts no
-    lower than the front, so it saves nothing up while it is idle.
+    the number of bytes that the last reader to get a turn had been given before that turn. A reader
+    that begins to wait has its count raised to the front, so it saves no credit while it is idle.
 
     Attributes:
         held: The number of turns that are held.
@@ -100,10 +107,10 @@ class FairQueue:
         return Turn(reader=state, arrival=next(self._arrivals), size_bytes=size_bytes)
 
     async def take(self, turn: Turn, is_abandoned: Callable[[], bool] = lambda: False) -> bool:
-        """Waits for a turn. Returns False if the read was found abandoned, and was dropped instead.
+        """Waits until `turn` is held, and returns True; or returns False if the read was abandoned.
 
-        A turn that is held already is given back first, and keeps its place among the reader's
-        reads. A cancelled call holds nothing.
+        If the turn is held already, it is given back and queued again, in its original place among
+        the reader's reads. A cancelled call holds nothing.
         """
         self._give_back(turn)
         reader, waiter = turn.reader, _Waiter(turn, is_abandoned, asyncio.Event())
