@@ -181,8 +181,8 @@ class ClusterView:
             update = ClusterUpdate(version=self.version)
         changed, deleted = self._apply_topics(update)
         hidden, unhidden = self._apply_hidden(update)
-        # A broker epoch is the version of its registration. If a removed broker's is newer than
-        # the view, and the update spans several versions, that broker came and went unseen.
+        # If the update spans several versions and `removed_broker_epoch` is newer than the view, a
+        # broker may have come and gone, or withdrawn and returned, unseen.
         missed_broker = 0 < self.version < min(update.removed_broker_epoch, update.version - 1)
         brokers_changed = self._apply_brokers(update) or missed_broker
         configs_changed = self._apply_broker_configs(update)

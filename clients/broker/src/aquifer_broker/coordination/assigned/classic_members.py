@@ -32,17 +32,22 @@ _VERSION_0: Final = bytes(2)
 
 
 def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
-    """The consumer group that continues a classic group, with its members and their partitions."""
+    """Returns the consumer group that continues a classic group, with its members and their partitions.
+
+    Raises:
+        GroupError: The group uses a custom protocol or assignor, or is too large to convert.
+    """
     refusal = GroupError(
         ErrorCode.group_id_not_found,
         "the classic group uses a custom protocol or assignor; stop its members first",
     )
     if classic.protocol_type != GroupType.CONSUMER:
         raise refusal
-    unread_bytes = sum(
+    # `protocols[0][1]` is the subscription that a member sent with its preferred protocol.
+    bytes_to_parse = sum(
         len(member.protocols[0][1]) + len(member.assignment) for member in classic.members
     )
-    check(CONVERTED_GROUP, unread_bytes)
+    check(CONVERTED_GROUP, bytes_to_parse)
     group = HeartbeatGroup(GroupType.CONSUMER, now_ms)
     group.epoch = classic.generation_id
     for classic_member in classic.members:
@@ -50,7 +55,8 @@ def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
             topics, owned = _subscription(classic_member.protocols[0][1], view)
             if classic_member.assignment:
                 assignment = _read(ConsumerProtocolAssignment, classic_member.assignment)
-                # librdkafka echoes the sticky assignor's state, which the coordinator does not need.
+                # User data means a custom assignor, except that librdkafka echoes the sticky
+                # assignor's state there, which the coordinator does not need.
                 if assignment.user_data and classic.protocol_name != "cooperative-sticky":
                     raise refusal
                 owned |= _partitions(assignment.assigned_partitions, view)
@@ -74,7 +80,7 @@ def convert(classic: Group, view: ClusterView, now_ms: int) -> HeartbeatGroup:
 
 
 def as_heartbeat(request: JoinRequest, member_id: str, view: ClusterView) -> Heartbeat:
-    """The heartbeat that corresponds to a JoinGroup."""
+    """Translates a classic JoinGroup request into the heartbeat with which a KIP-848 member joins."""
     if request.protocol_type != GroupType.CONSUMER or not request.protocols:
         raise GroupError(ErrorCode.inconsistent_group_protocol, "not a consumer")
     topics, owned = _subscription(request.protocols[0][1], view)
@@ -129,6 +135,7 @@ def _read(schema: Any, data: bytes) -> Any:
 
 
 def _partitions(topics: Iterable[Any], view: ClusterView) -> set[PartitionKey]:
+    """Converts the consumer protocol's lists of partitions to keys, without the partitions that do not exist."""
     return {
         (topic.topic_id, number)
         for assigned in topics

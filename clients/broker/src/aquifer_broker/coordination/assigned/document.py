@@ -24,9 +24,10 @@ _PACKED_CLASSIC_FROM_BYTES: Final = 64 << 10
 
 
 def encode_group(group: HeartbeatGroup) -> str:
-    """Encodes the durable state, reusing the text of unchanged members.
+    """Returns the JSON document of a consumer or share group.
 
-    A document that is too large for one message is compressed into the field `packed`.
+    The group caches each member's text in `encoded`, so only the members in `unencoded` are encoded
+    again. A document that is too large for one message is compressed into the field `packed`.
 
     Raises:
         GroupLimitError: It is too large even then.
@@ -46,6 +47,7 @@ def encode_group(group: HeartbeatGroup) -> str:
             "empty_since_ms": group.empty_since_ms,
         }
     )
+    # The members' texts are spliced in before the closing brace of `head`.
     document = f'{head[:-1]},"members":[{",".join(group.encoded.values())}]}}'
     if len(document) > STORED_GROUP.most:
         document = _json({"packed": pack_text(document)})
@@ -54,7 +56,11 @@ def encode_group(group: HeartbeatGroup) -> str:
 
 
 def encode_classic(group_id: str, record: GroupRecord) -> str:
-    """Encodes a classic group; without its members if they are too large. May run in a thread."""
+    """Returns the JSON document of a classic group. May run in a thread.
+
+    A large group is compressed into the field `packed`. If it is still too large, it is stored
+    without its members.
+    """
     values = _values(record) | {"members": [_classic_member(member) for member in record.members]}
     text = _json(values)
     if len(text) >= _PACKED_CLASSIC_FROM_BYTES:
@@ -67,19 +73,20 @@ def encode_classic(group_id: str, record: GroupRecord) -> str:
 
 
 def decode(document: str, now_ms: int) -> HeartbeatGroup | GroupRecord:
-    """Restores a group of any type."""
+    """Restores a group from its document: a classic group as a `GroupRecord`, any other as a `HeartbeatGroup`."""
     values = json.loads(document)
     # Stored by 0.7.0: a classic group beside the fields of an empty consumer group.
     if (classic := values.get("classic")) is None:
         return _heartbeat_group(values, now_ms)
     if "packed" in classic:
         classic = json.loads(unpack_text(classic["packed"]))
-    known = _known(GroupRecord, classic)
-    known["members"] = tuple(map(_member_record, classic["members"]))
-    return GroupRecord(**known)
+    record_fields = _known(GroupRecord, classic)
+    record_fields["members"] = tuple(map(_member_record, classic["members"]))
+    return GroupRecord(**record_fields)
 
 
 def _heartbeat_group(values: dict[str, Any], now_ms: int) -> HeartbeatGroup:
+    """Restores a consumer or share group from its parsed document, which may be compressed."""
     if "packed" in values:
         values = json.loads(unpack_text(values["packed"]))
     group = HeartbeatGroup(GroupType(values["type"]), now_ms)

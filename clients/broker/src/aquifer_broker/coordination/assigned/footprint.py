@@ -26,7 +26,10 @@ class _Entry(NamedTuple):
 
 
 class Footprint:
-    """Sums up what members have sent. Assignments are not included."""
+    """Sums up the size of what members have sent, and counts their distinct regex subscriptions.
+
+    Assignments are not included.
+    """
 
     def __init__(self) -> None:
         self.size_bytes = 0
@@ -38,7 +41,9 @@ class Footprint:
         return {subscription[0] for subscription in self._regex_subscriptions}
 
     def check(self, member: Member, replaced_id: str) -> int:
-        """The growth in bytes if a member took another's place, or its own.
+        """Returns by how many bytes the group would grow if `member` replaced the member `replaced_id`.
+
+        `replaced_id` may be the member's own id, or one that is not in the group.
 
         Raises:
             GroupLimitError: The group would grow past a limit.
@@ -47,10 +52,11 @@ class Footprint:
         growth_bytes = new.size_bytes - old.size_bytes
         if growth_bytes > 0:
             check(GROUP_SUBSCRIPTIONS, self.size_bytes + growth_bytes)
-        known = self._regex_subscriptions
-        is_added = new.regex_subscription and new.regex_subscription not in known
-        if is_added and known[old.regex_subscription] != 1:
-            check(GROUP_REGEXES, len(known) + 1)
+        members_per_subscription = self._regex_subscriptions
+        is_added = new.regex_subscription and new.regex_subscription not in members_per_subscription
+        # If the replaced member was the only user of its subscription, the count stays the same.
+        if is_added and members_per_subscription[old.regex_subscription] != 1:
+            check(GROUP_REGEXES, len(members_per_subscription) + 1)
         return growth_bytes
 
     def add(self, member: Member) -> None:

@@ -74,7 +74,7 @@ class HeartbeatGroup:
         inputs: Digest of the subscriptions and topics from which the target was computed.
         revision: Counts changes of the durable state.
         encoded: The stored form of members, for `encode_group`.
-        unencoded: Ids of the members that joined, changed or left since it last ran.
+        unencoded: Ids of the members that joined, changed or left since `encode_group` last ran.
         active_ms: When the group was loaded or last had a member.
         empty_since_ms: The wall-clock time at which it was first stored without members.
     """
@@ -90,14 +90,17 @@ class HeartbeatGroup:
         self.empty_since_ms: int | None = None
         self.encoded: dict[str, str] = {}
         self.unencoded: dict[str, None] = {}
+        # The size of the members' subscriptions, which is limited.
         self._footprint = Footprint()
-        self._static: dict[str, Member] = {}
-        self._held: Counter[PartitionKey] = Counter()
-        self._matches: Mapping[str, frozenset[str]] = {}
+        self._by_instance_id: dict[str, Member] = {}
+        # How many members have each partition assigned, or are still revoking it.
+        self._holder_counts: Counter[PartitionKey] = Counter()
+        self._regex_matches: Mapping[str, frozenset[str]] = {}
         self._subscribed: set[str] = set()
         self._subscribed_bytes = 0
-        self._is_outdated = False
+        self._is_target_outdated = False
         self._assigned_ms: int | None = None
+        # No session can expire before this time.
         self._quiet_until_ms = 0
         self._topics: Mapping[str, TopicInfo] = {}
         self._topics_version: int | None = None
@@ -109,7 +112,7 @@ class HeartbeatGroup:
         """Kafka's name of the group's state."""
         if not self.members:
             return "Empty"
-        if self._is_outdated and self.kind is GroupType.CONSUMER:
+        if self._is_target_outdated and self.kind is GroupType.CONSUMER:
             return "Assigning"
         is_stable = self.kind is GroupType.SHARE or all(
             member.epoch == self.epoch and member.assigned == member.target
@@ -127,12 +130,12 @@ class HeartbeatGroup:
         return self._footprint.regexes()
 
     def add(self, member: Member) -> None:
-        """Adds a member with the partitions that it has, whatever the limits."""
+        """Adds a member with the partitions that it has, without checking the group's limits."""
         self.members[member.member_id] = member
         self.empty_since_ms = None
         if member.instance_id is not None:
-            self._static[member.instance_id] = member
-        self._held.update(chain(member.assigned, member.revoking))
+            self._by_instance_id[member.instance_id] = member
+        self._holder_counts.update(chain(member.assigned, member.revoking))
         self._footprint.add(member)
         self._quiet_until_ms = 0
         self.unencoded[member.member_id] = None
@@ -144,15 +147,18 @@ class HeartbeatGroup:
         settings: MembershipSettings,
         now_ms: int = 0,
     ) -> None:
-        """Updates the target if topics were created, deleted or extended, or a delayed update is due."""
+        """Takes note of the cluster's topics, and computes a new target if one is due.
+
+        `version` changes when a topic is created, deleted or extended, which outdates the target.
+        """
         if version != self._topics_version:
-            self._topics, self._topics_version, self._is_outdated = topics, version, True
+            self._topics, self._topics_version, self._is_target_outdated = topics, version, True
         self._assign(settings, now_ms)
 
     def observe_matches(self, matches: Mapping[str, frozenset[str]]) -> None:
         """Records the topics that each regex matches. The target stays as it is while a member's regex is missing."""
-        if matches != self._matches:
-            self._matches, self._is_outdated = matches, True
+        if matches != self._regex_matches:
+            self._regex_matches, self._is_target_outdated = matches, True
 
     def heartbeat(
         self,
@@ -161,12 +167,20 @@ class HeartbeatGroup:
         now_ms: int,
         reserve: Reserve = lambda _: None,
     ) -> tuple[int, set[PartitionKey] | None]:
-        """Returns the member's epoch, and its assignment unless the member already has it."""
-        if request.epoch < JOIN_EPOCH:
+        """Handles a member's heartbeat, which may join or leave, and reconciles the member with its target.
+
+        `reserve` is called with the memory that the change needs, and raises if there is no room.
+
+        Returns:
+            The member's epoch, and its assignment, or None if the member already has that.
+        """
+        if request.epoch < JOIN_EPOCH:  # A negative epoch means that the member leaves.
             self._leave(request, settings, now_ms)
             return request.epoch, None
         is_join = request.epoch == JOIN_EPOCH
-        before = self._joining(request, settings) if is_join else self._in_epoch(request)
+        before = (
+            self._joining_member(request, settings) if is_join else self._member_in_epoch(request)
+        )
         member = self._updated(before, request)
         if is_join or member != before:
             growth_bytes = self._footprint.check(member, before.member_id)
@@ -174,24 +188,26 @@ class HeartbeatGroup:
             reserve(MEMORY_PER_BYTE * growth_bytes + newly_subscribed_bytes)
             self._replace(before, member)
         else:
-            # The group keeps its object, and the copy remembers the state.
+            # The request changes nothing, so the two are equal. Work on the group's own object, and
+            # keep the copy as the state before.
             member, before = before, member
         self._assign(settings, now_ms)
-        if self._is_outdated and _subscription(member) != _subscription(before):
+        if self._is_target_outdated and _subscription(member) != _subscription(before):
             self._narrow_target(member)
         self._reconcile(member, request.owned, now_ms)
         if is_join:
             member.min_commit_epoch = member.epoch
         if is_join or member != before:
             self._note_change(member)
-        # After a lost response, a client repeats its subscription or its previous epoch.
-        is_current = (
+        # After a lost response, a client repeats its subscription or its previous epoch, so either
+        # makes the assignment be sent again.
+        knows_assignment = (
             member.member_id in self._seen_ms
             and (request.epoch, before.assigned) == (member.epoch, member.assigned)
             and (request.topics, request.regex) == (None, None)
         )
         self.touch(member, now_ms)
-        return member.epoch, None if is_current else member.assigned
+        return member.epoch, None if knows_assignment else member.assigned
 
     def member(self, member_id: str, instance_id: str | None = None) -> Member:
         """The member that a request names."""
@@ -204,12 +220,14 @@ class HeartbeatGroup:
 
     def static_member(self, instance_id: str | None) -> Member | None:
         """The member with a `group.instance.id`."""
-        return None if instance_id is None else self._static.get(instance_id)
+        return None if instance_id is None else self._by_instance_id.get(instance_id)
 
     def check_offsets(self, member_id: str, epoch: int) -> ErrorCode:
-        """Whether a member may commit or fetch offsets in an epoch.
+        """Returns NONE if a member may commit or fetch offsets in `epoch`, or else the error.
 
-        A commit can race with a heartbeat, so an older epoch is valid if no partition was revoked since.
+        A commit can race with a heartbeat, so an older epoch is valid if no partition was revoked
+        since. A client outside the group, which sends a negative epoch, is allowed while the group
+        is empty.
         """
         if self.kind is GroupType.SHARE:
             return ErrorCode.group_id_not_found
@@ -237,11 +255,14 @@ class HeartbeatGroup:
 
     def is_quiet(self, now_ms: int) -> bool:
         """Whether no member can have timed out since `expire` last ran, and no assignment is delayed."""
-        is_busy = self._is_outdated or self._rebalancing_since_ms
+        is_busy = self._is_target_outdated or self._rebalancing_since_ms
         return not is_busy and now_ms < self._quiet_until_ms
 
     def expire(self, settings: MembershipSettings, now_ms: int) -> list[Member]:
-        """Removes and returns the members whose session or rebalance timeout has passed."""
+        """Removes and returns the members whose session or rebalance timeout has passed.
+
+        It also notes the earliest session deadline for `is_quiet`.
+        """
         expired, self._quiet_until_ms = [], now_ms + _MAX_QUIET_MS
         for member_id, member in self.members.items():
             timeout_ms = member.classic_session_timeout_ms or settings.session_timeout_ms
@@ -260,7 +281,7 @@ class HeartbeatGroup:
             self._forget(member)
         if not self.members:
             self.active_ms = now_ms
-        self._is_outdated = True
+        self._is_target_outdated = True
         self._assign(settings, now_ms)
 
     def subscribed_topics(self) -> set[str]:
@@ -269,11 +290,15 @@ class HeartbeatGroup:
         return {name for member in distinct.values() for name in self._topics_of(member)}
 
     def _topics_of(self, member: Member) -> set[str]:
-        matches = self._matches.get(member.regex, frozenset())
+        matches = self._regex_matches.get(member.regex, frozenset())
         return {*member.topics, *matches.difference(member.hidden_topics)}
 
-    def _joining(self, request: Heartbeat, settings: MembershipSettings) -> Member:
-        """The member that a join continues, or a blank one."""
+    def _joining_member(self, request: Heartbeat, settings: MembershipSettings) -> Member:
+        """Returns the existing member that a join continues, or a new one that is not in the group yet.
+
+        A join continues the member with its member id, or else the static member with its instance
+        id. That static member must have left, unless either side uses the classic protocol.
+        """
         known = self.members.get(request.member_id)
         if known is not None and known.instance_id != request.instance_id:
             raise GroupError(ErrorCode.invalid_request, "a member cannot change its instance id")
@@ -296,6 +321,12 @@ class HeartbeatGroup:
         return member
 
     def _updated(self, before: Member, request: Heartbeat) -> Member:
+        """Returns a copy of the member `before` with the request's fields applied.
+
+        A field that is None in the request is unchanged, except that a join resets the
+        subscription. The copy's `hidden_topics` are the matches of its regex that its principal may
+        not describe.
+        """
         member = replace(before, member_id=request.member_id)
         if request.epoch == JOIN_EPOCH:
             member.topics, member.regex, member.assignor = [], "", None
@@ -304,7 +335,7 @@ class HeartbeatGroup:
                 setattr(member, name, value)
         if not member.regex or request.allows_topic is None:
             member.hidden_topics = []
-        elif (matches := self._matches.get(member.regex)) is not None:
+        elif (matches := self._regex_matches.get(member.regex)) is not None:
             member.hidden_topics = sorted(
                 name for name in matches if not request.allows_topic(name)
             )
@@ -316,22 +347,30 @@ class HeartbeatGroup:
         elif before.member_id in self.members:
             self._forget(before)
         self.add(member)
-        self._is_outdated = True
+        self._is_target_outdated = True
 
     def _topics_bytes(self, names: Collection[str]) -> int:
         topics = filter(None, map(self._topics.get, names))
         return sum(MATCH_BYTES + PARTITION_BYTES * len(topic.partitions) for topic in topics)
 
     def _narrow_target(self, member: Member) -> None:
-        """Removes from a member's outdated target the topics that it has dropped or may not see."""
-        if member.target and (not member.regex or member.regex in self._matches):
+        """Removes from a member's outdated target the topics that it has unsubscribed from or may not describe.
+
+        It does nothing while the member's regex is unresolved.
+        """
+        if member.target and (not member.regex or member.regex in self._regex_matches):
             topics = filter(None, map(self._topics.get, self._topics_of(member)))
             wanted = {topic.topic_id for topic in topics}
             member.target = {partition for partition in member.target if partition[0] in wanted}
             # The next assignment must run even if the subscription changes back.
             self.inputs = ""
 
-    def _in_epoch(self, request: Heartbeat) -> Member:
+    def _member_in_epoch(self, request: Heartbeat) -> Member:
+        """Returns the request's member, or raises FENCED_MEMBER_EPOCH if the request has the wrong epoch.
+
+        The previous epoch is accepted from a member that may have missed the last response. In a
+        consumer group, that member must own only partitions that are still assigned to it.
+        """
         member = self.member(request.member_id, request.instance_id)
         missed_response = request.epoch == member.previous_epoch < member.epoch and (
             self.kind is GroupType.SHARE
@@ -345,6 +384,7 @@ class HeartbeatGroup:
         return member
 
     def _leave(self, request: Heartbeat, settings: MembershipSettings, now_ms: int) -> None:
+        """Removes the member, unless it is a static one that leaves for a time and so keeps its assignment."""
         member = self.member(request.member_id, request.instance_id)
         if request.epoch == STATIC_LEAVE_EPOCH:
             member.epoch = STATIC_LEAVE_EPOCH
@@ -354,9 +394,10 @@ class HeartbeatGroup:
             self.remove([member], settings, now_ms)
 
     def _forget(self, member: Member) -> None:
+        """Removes a member and releases its partitions, without computing a new target."""
         del self.members[member.member_id]
         if member.instance_id is not None:
-            self._static.pop(member.instance_id, None)
+            self._by_instance_id.pop(member.instance_id, None)
         self._release(member)
         self._footprint.remove(member.member_id)
         self._seen_ms.pop(member.member_id, None)
@@ -373,20 +414,24 @@ class HeartbeatGroup:
 
     def _unhold(self, partitions: Collection[PartitionKey]) -> None:
         for partition in partitions:
-            if (holders := self._held.pop(partition)) > 1:
-                self._held[partition] = holders - 1
+            if (holders := self._holder_counts.pop(partition)) > 1:
+                self._holder_counts[partition] = holders - 1
 
     def _is_assignment_due(self, now_ms: int) -> bool:
-        if not self._is_outdated or not self.regexes() <= self._matches.keys():
+        if not self._is_target_outdated or not self.regexes() <= self._regex_matches.keys():
             return False
         if self._assigned_ms is None or len(self.members) < _BATCHING_FROM_MEMBERS:
             return True
         return now_ms - self._assigned_ms >= _ASSIGNMENT_INTERVAL_MS
 
     def _assign(self, settings: MembershipSettings, now_ms: int) -> None:
+        """Computes a new target and raises the group epoch, if that is due and the assignor's inputs have changed.
+
+        It uses the configured assignor that most members ask for, and the first in a tie.
+        """
         if not self._is_assignment_due(now_ms):
             return
-        self._is_outdated = False
+        self._is_target_outdated = False
         votes = Counter(member.assignor for member in self.members.values())
         assignor = max(settings.assignors, key=votes.__getitem__)
         subscriptions, digest = self._assignor_inputs(assignor)
@@ -403,30 +448,43 @@ class HeartbeatGroup:
         self.revision += 1
 
     def _assignor_inputs(self, assignor: str) -> tuple[dict[str, dict[KafkaUuid, int]], str]:
-        """The subscriptions and their digest. Each distinct subscription is resolved once."""
+        """Returns each member's subscribed topics with their partition counts, and a digest of these inputs.
+
+        Members with equal subscriptions share one object, which is resolved once. It also updates
+        the group's set of subscribed topics and their estimated memory.
+        """
         resolved: dict[object, tuple[dict[KafkaUuid, int], bytes]] = {}
         subscriptions, digest = {}, hashlib.sha256(assignor.encode())
         self._subscribed = set()
         for member in sorted(self.members.values(), key=_stable_id):
-            if (inputs := resolved.get(key := _subscription(member))) is None:
+            if (counts_and_digest := resolved.get(key := _subscription(member))) is None:
                 names = sorted(filter(self._topics.__contains__, self._topics_of(member)))
                 self._subscribed.update(names)
                 topics = [self._topics[name] for name in names]
-                counts = {topic.topic_id: len(topic.partitions) for topic in topics}
-                text = repr([(topic_id.raw, count) for topic_id, count in counts.items()])
-                inputs = resolved[key] = counts, hashlib.sha256(text.encode()).digest()
-            subscriptions[member.member_id] = inputs[0]
-            digest.update(_stable_id(member).encode() + inputs[1])
+                partition_counts = {topic.topic_id: len(topic.partitions) for topic in topics}
+                text = repr([(topic_id.raw, count) for topic_id, count in partition_counts.items()])
+                counts_and_digest = resolved[key] = (
+                    partition_counts,
+                    hashlib.sha256(text.encode()).digest(),
+                )
+            subscriptions[member.member_id] = counts_and_digest[0]
+            digest.update(_stable_id(member).encode() + counts_and_digest[1])
         self._subscribed_bytes = self._topics_bytes(self._subscribed) + MATCH_BYTES * sum(
-            map(len, self._matches.values())
+            map(len, self._regex_matches.values())
         )
         return subscriptions, digest.hexdigest()
 
     def _reconcile(self, member: Member, owned: set[PartitionKey] | None, now_ms: int) -> None:
+        """Moves a member as far toward its target as it can go now.
+
+        `owned` has the partitions that the member says it owns, or is None if it did not say. The
+        member stays in its epoch until `owned` shows that it has given up the revoked partitions. A
+        share group's member gets its target at once.
+        """
         if self.kind is GroupType.SHARE and member.assigned != member.target:
             self._unhold(member.assigned)
             member.assigned = member.target
-            self._held.update(member.assigned)
+            self._holder_counts.update(member.assigned)
         # A pending revocation completes before the next one starts.
         while revoking := member.revoking or member.assigned - member.target:
             member.assigned, member.revoking = member.assigned - revoking, revoking
@@ -438,7 +496,7 @@ class HeartbeatGroup:
         self._rebalancing_since_ms.pop(member.member_id, None)
         if available := self._available(member):
             member.assigned = member.assigned | available
-            self._held.update(available)
+            self._holder_counts.update(available)
         if member.epoch != self.epoch:
             member.previous_epoch, member.epoch = member.epoch, self.epoch
 
@@ -450,7 +508,7 @@ class HeartbeatGroup:
     def _available(self, member: Member) -> set[PartitionKey]:
         """The part of a member's target that no member holds."""
         wanted = member.target - member.assigned
-        return {partition for partition in wanted if partition not in self._held}
+        return {partition for partition in wanted if partition not in self._holder_counts}
 
 
 def _stable_id(member: Member) -> str:

@@ -20,7 +20,12 @@ _TURN_S: Final = 0.005
 
 
 class Pattern:
-    """A regex with its matches among the names in `tested`; `matches` is None until it was first resolved."""
+    """A regex and the topic names that it matches.
+
+    Attributes:
+        matches: The matching names among `tested`; None until the regex is first resolved.
+        tested: The topic names that existed when it was last resolved.
+    """
 
     def __init__(self, regex: str) -> None:
         self.regex: Final = regex
@@ -41,7 +46,7 @@ class TopicPatterns:
     def __init__(self, view: ClusterView) -> None:
         self.version = 0
         self._view = view
-        self._shapes = dict(map(_shape, view.topics.values()))
+        self._partition_counts = dict(map(_shape, view.topics.values()))
         self._names: frozenset[str] | None = None
         self._patterns: WeakValueDictionary[str, Pattern] = WeakValueDictionary()
         self._turn = asyncio.Lock()
@@ -56,7 +61,10 @@ class TopicPatterns:
         return self._names is not None and pattern.tested is self._names
 
     async def resolve(self, pattern: Pattern, *, is_stored: bool) -> None:
-        """Brings the matches up to date. The limits apply unless a stored member has the regex.
+        """Updates a pattern's matches, and tests only the topic names that are new since the last time.
+
+        The limits on a regex are checked the first time, unless a stored member already has it
+        (`is_stored`).
 
         Raises:
             GroupError: The regex is invalid or past a limit.
@@ -66,29 +74,32 @@ class TopicPatterns:
                 return
             if self._names is None:
                 self._names = frozenset(self._view.topics)
-            names, known = self._names, pattern.matches or frozenset()
-            is_new = pattern.matches is None and not is_stored
+            names, old_matches = self._names, pattern.matches or frozenset()
+            checks_limits = pattern.matches is None and not is_stored
             new_matches = await self._match(
-                pattern.regex, names - (pattern.tested or set()), is_new
+                pattern.regex, names - (pattern.tested or set()), checks_limits
             )
-            if (matches := (known & names) | new_matches) != pattern.matches:
+            if (matches := (old_matches & names) | new_matches) != pattern.matches:
                 pattern.matches = matches
             pattern.tested = names
 
-    async def _match(self, regex: str, names: Iterable[str], is_new: bool) -> set[str]:
-        """Returns the matching names.
+    async def _match(self, regex: str, names: Iterable[str], checks_limits: bool) -> set[str]:
+        """Returns the names that `regex` matches.
 
-        It works in short turns, one at a time, and after a full turn leaves the loop to others for
-        as long.
+        It works in turns of about `_TURN_S`, and only one regex has a turn at a time. After a full
+        turn, it sleeps for as long, to leave the event loop to other tasks. With `checks_limits`,
+        the regex and its total time must be within their limits.
         """
         pending, matching, used_s = list(names), set[str](), 0.0
         while True:
             async with self._turn:
                 started_s = time.thread_time()
                 try:
-                    matches = (checked_regex if is_new else compiled_regex)(regex).fullmatch
+                    fullmatch = (checked_regex if checks_limits else compiled_regex)(
+                        regex
+                    ).fullmatch
                     while pending:
-                        if matches(name := pending.pop()):
+                        if fullmatch(name := pending.pop()):
                             matching.add(name)
                         if time.thread_time() - started_s > _TURN_S:
                             break
@@ -98,15 +109,16 @@ class TopicPatterns:
             if not pending:
                 return matching
             used_s += turn_s
-            if is_new:
+            if checks_limits:
                 check(REGEX_MATCHING, int(used_s * 1000), _INVALID)
 
     def _note_change(self, change: ClusterChange) -> None:
+        """Raises `version` and drops the cached names if a topic was created, deleted or extended."""
         for topic in change.deleted_topics:
-            self._shapes.pop(topic.topic_id, None)
+            self._partition_counts.pop(topic.topic_id, None)
         changed = dict(map(_shape, change.topics))
-        if change.deleted_topics or not changed.items() <= self._shapes.items():
-            self._shapes |= changed
+        if change.deleted_topics or not changed.items() <= self._partition_counts.items():
+            self._partition_counts |= changed
             self._names = None
             self.version += 1
 

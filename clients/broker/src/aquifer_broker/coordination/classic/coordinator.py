@@ -41,14 +41,17 @@ from aquifer_broker.coordination.usage import CLASSIC, CONSUMER_PROTOCOL, GroupU
 logger = structlog.get_logger(__name__)
 
 
-# A tick visits every member, so those of a large group are spaced out.
+# A group's timer fires one millisecond late for this many members.
 _MEMBERS_PER_PAUSE_MS: Final = 50
 
 
 class GroupCoordinator:
     """Coordinates the classic groups that hash to this broker, and their offsets.
 
-    `UnifiedCoordinator` makes the groups durable.
+    By itself it keeps groups only in memory. Its subclass `UnifiedCoordinator` makes them durable:
+    `flush` stores a group's `unsaved` record. `placement` says whether this broker coordinates a
+    group. Its `refusal` is the error code if not, and its `coordination` raises that error or
+    returns the claim with which the store fences writes.
     """
 
     _is_durable = False
@@ -70,7 +73,7 @@ class GroupCoordinator:
         self._settings = settings
         self._groups: dict[str, Group] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._turns = OffsetWriteLocks()
+        self._offset_locks = OffsetWriteLocks()
         self._placement.on_moved(self._drop_moved)
 
     def get(self, group_id: str) -> Group | None:
@@ -82,9 +85,11 @@ class GroupCoordinator:
         return list(self._groups.values())
 
     async def usage(self, group_id: str) -> GroupUsage | None:
-        """How a group uses its offsets; None if there is no group, as for commits without members.
+        """Describes how a group uses its offsets; None if there is no group, as for commits without members.
 
-        Loads the group if necessary. May be called inside `writing`.
+        The subscribed topics in the result are None, meaning unknown, unless the group is empty or
+        is a stable group of consumers. It loads the group if necessary, and may be called inside
+        `writing`.
 
         Raises:
             GroupRefusedError: this broker does not coordinate the group.
@@ -103,6 +108,7 @@ class GroupCoordinator:
                 topics = topics_of(subscriptions)
             else:
                 topics = await asyncio.to_thread(topics_of, subscriptions)
+        # The group may have rebalanced while the thread ran.
         is_current = (group.state, group.generation_id) == (GroupState.STABLE, generation_id)
         return GroupUsage(CLASSIC, protocol_type, False, None, topics if is_current else None)
 
@@ -110,12 +116,12 @@ class GroupCoordinator:
         """Continues a stored group; the sessions of its members start now."""
         group = self._groups[group_id] = self._new_group(group_id)
         group.restore(record, _now_ms())
-        self._arm(group)
+        self._record_size_and_set_timer(group)
 
     def saved(self, group: Group, record: GroupRecord, error: ErrorCode) -> None:
-        """See `Group.saved`."""
+        """Tells a group whether its `record` was stored, which is so if `error` is NONE."""
         group.saved(record, error, _now_ms())
-        self._arm(group)
+        self._record_size_and_set_timer(group)
 
     async def flush(self, group_id: str) -> ErrorCode:
         """Stores the changes of a durable group; returns why that failed, or NONE."""
@@ -124,22 +130,29 @@ class GroupCoordinator:
     def _new_group(self, group_id: str) -> Group:
         return Group(group_id, self._settings, clock=self._clock, is_durable=self._is_durable)
 
-    async def _answer[Result](
-        self, group: Group, unsaved: GroupRecord | None, answer: asyncio.Future[Result]
+    async def _save_and_await[Result](
+        self, group: Group, unsaved_before: GroupRecord | None, answer: asyncio.Future[Result]
     ) -> Result:
-        """Waits for a response, after storing what its request changed. The group reports failures."""
-        self._arm(group)
-        if group.unsaved is not unsaved and self._groups.get(group.group_id) is group:
+        """Stores what a request has changed in the group, and then waits for the request's `answer`.
+
+        `unsaved_before` is the group's unsaved record from before the request. A failure to store
+        reaches the waiting members through the group.
+        """
+        self._record_size_and_set_timer(group)
+        if group.unsaved is not unsaved_before and self._groups.get(group.group_id) is group:
             await self.flush(group.group_id)
         return await answer
 
     async def join(self, group_id: str, request: JoinRequest) -> JoinResult:
-        """Waits until the rebalance is complete."""
+        """Handles a JoinGroup request, and waits until the rebalance is complete.
+
+        A new group is kept only if the request has given it a member or a pending member.
+        """
         refusal = self._placement.refusal(group_id)
         if refusal is not ErrorCode.none:
             return JoinResult(error=refusal, member_id=request.identity.member_id)
         group = self._groups.get(group_id)
-        unsaved = group.unsaved if group else None
+        unsaved_before = group.unsaved if group else None
         if group is None:
             if request.identity.member_id:
                 unknown = ErrorCode.unknown_member_id
@@ -156,10 +169,10 @@ class GroupCoordinator:
         group.join(request, _now_ms(), _resolve(answer))
         if group.members or group.members.pending:
             self._groups[group_id] = group
-        return await self._answer(group, unsaved, answer)
+        return await self._save_and_await(group, unsaved_before, answer)
 
     async def sync(self, group_id: str, request: SyncRequest) -> SyncResult:
-        """Waits until the leader has sent the assignments, and they are stored."""
+        """Handles a SyncGroup request, and waits until the leader's assignments have arrived and are stored."""
         refusal = self._placement.refusal(group_id)
         if refusal is not ErrorCode.none:
             return SyncResult(error=refusal)
@@ -171,9 +184,9 @@ class GroupCoordinator:
         except GroupLimitError as error:
             return SyncResult(error=limit_code(group_id, error))
         answer: asyncio.Future[SyncResult] = asyncio.get_running_loop().create_future()
-        unsaved = group.unsaved
+        unsaved_before = group.unsaved
         group.sync(request, _now_ms(), _resolve(answer))
-        return await self._answer(group, unsaved, answer)
+        return await self._save_and_await(group, unsaved_before, answer)
 
     def heartbeat(self, group_id: str, identity: MemberIdentity, generation_id: int) -> ErrorCode:
         """Renews a member's session."""
@@ -197,7 +210,7 @@ class GroupCoordinator:
         if group is None:
             return [ErrorCode.unknown_member_id] * len(members)
         codes = [group.leave(identity, _now_ms()) for identity in members]
-        self._arm(group)
+        self._record_size_and_set_timer(group)
         return codes
 
     async def commit(
@@ -208,6 +221,9 @@ class GroupCoordinator:
         offsets: Sequence[GroupOffset],
     ) -> ErrorCode:
         """Validates the member and stores its offsets.
+
+        If the store refuses the write because a broker has registered meanwhile, both steps are
+        repeated.
 
         Raises:
             UnavailableError, TimeoutError: the write failed, or timed out behind earlier writes.
@@ -233,7 +249,7 @@ class GroupCoordinator:
         """Creates an empty group for an id under which offsets were stored without members."""
         if group_id not in self._groups and not self._placement.refusal(group_id):
             group = self._groups[group_id] = self._new_group(group_id)
-            self._arm(group)
+            self._record_size_and_set_timer(group)
 
     def _check_growth(self, group: Group, growth_bytes: int) -> None:
         if self._groups.get(group.group_id) is not group:
@@ -245,6 +261,11 @@ class GroupCoordinator:
     def _check_commit(
         self, group_id: str, identity: MemberIdentity, generation_id: int
     ) -> ErrorCode:
+        """Returns NONE if the member may commit offsets, or else the error.
+
+        An unknown group accepts only a commit from outside any generation, and only if there is
+        memory for a new group.
+        """
         group = self._groups.get(group_id)
         if group is None:
             if generation_id >= 0:
@@ -259,8 +280,9 @@ class GroupCoordinator:
     def check_transactional_commit(
         self, group_id: str, identity: MemberIdentity, generation_id: int
     ) -> ErrorCode:
-        """Validates the member of a TxnOffsetCommit, which may name none and may commit during a
-        rebalance (KIP-447).
+        """Validates the member of a TxnOffsetCommit, and returns NONE or the error.
+
+        Unlike an ordinary commit, it may name no member, and may come during a rebalance (KIP-447).
         """
         error = self._check_commit(group_id, identity, generation_id)
         if error is ErrorCode.group_max_size_reached:
@@ -288,9 +310,11 @@ class GroupCoordinator:
             if group is not None and group.state is not GroupState.EMPTY:
                 return ErrorCode.non_empty_group
             if known:
-                # Before the offsets: a member that joins now starts a new group and commits after the deletion.
+                # The group goes before its offsets, so that a member that joins now starts a new
+                # group, and commits after the deletion.
                 await self._delete_group(group_id)
-            # For an unknown group, this waits until the bucket has an earlier deletion whose request has failed.
+            # This also runs for an unknown group. An earlier request may have deleted the group and
+            # then failed, and this call waits until the bucket records that deletion.
             await self.delete_offsets(group_id, None, coordination)
             return ErrorCode.none if known else ErrorCode.group_id_not_found
 
@@ -305,7 +329,8 @@ class GroupCoordinator:
     ) -> None:
         """Deletes the offsets of some partitions, or of all for None.
 
-        Call it inside `writing`, with the coordination taken before the decision.
+        Call it inside `writing`. Take `coordination` before deciding on the deletion, so that the
+        store refuses it if the group may have moved since.
 
         Raises:
             UnavailableError, TimeoutError: they could not be deleted, or brokers have registered
@@ -322,7 +347,7 @@ class GroupCoordinator:
         Raises:
             TimeoutError: earlier writers took too long.
         """
-        return self._turns.of(group_id, partitions)
+        return self._offset_locks.of(group_id, partitions)
 
     async def delete_empty(self, group_id: str) -> None:
         """Deletes a classic or consumer group with no current or pending members, also from the store.
@@ -358,8 +383,12 @@ class GroupCoordinator:
         if (timer := self._timers.pop(group_id, None)) is not None:
             timer.cancel()
 
-    def _arm(self, group: Group) -> None:
-        """Records the group's size and sets its timer. Heartbeats only extend deadlines, so they need not reset it."""
+    def _record_size_and_set_timer(self, group: Group) -> None:
+        """Records the group's memory, and sets the timer for its next deadline.
+
+        It does nothing for a group that is not in memory. Heartbeats only extend deadlines, so they
+        need not call it.
+        """
         if self._groups.get(group.group_id) is not group:
             return
         self.memory.record(group, empty_group_bytes(group.group_id) + group.size_bytes)
@@ -367,6 +396,7 @@ class GroupCoordinator:
             timer.cancel()
         if (deadline_ms := group.next_tick_ms()) is not None:
             member_count = len(group.members) + len(group.members.pending)
+            # A tick visits every member, so those of a large group are spaced out.
             deadline_ms += member_count // _MEMBERS_PER_PAUSE_MS
             self._timers[group.group_id] = asyncio.get_running_loop().call_at(
                 deadline_ms / 1000, self._tick, group
@@ -377,7 +407,7 @@ class GroupCoordinator:
             group.tick(_now_ms())
         except Exception:
             logger.exception("group_timer_failed", group=group.group_id)
-        self._arm(group)
+        self._record_size_and_set_timer(group)
 
 
 def limit_code(group_id: str, error: GroupLimitError) -> ErrorCode:
