@@ -67,7 +67,7 @@ class MetadataTopic:
 
     def describe_cluster(self) -> tuple[str, list[str]]:
         """The cluster id and the brokers' advertised addresses."""
-        with self._failures():
+        with self._translating_errors():
             found = AdminClient(self._config).list_topics(timeout=self.timeout_s)
         return str(found.cluster_id), [
             f"{broker.host}:{broker.port}" for broker in found.brokers.values()
@@ -80,7 +80,7 @@ class MetadataTopic:
             RemoteResourceNotFoundError: there is no such topic.
             CorruptRecordError: a record cannot be read.
         """
-        with self._failures():
+        with self._translating_errors():
             consumer = Consumer(
                 {
                     **self._config,
@@ -95,31 +95,39 @@ class MetadataTopic:
                 consumer.close()
 
     def write(self, records: Iterable[Segment | Update], advance: Advance) -> None:
-        """Append records, in their order within each user partition, and wait until all are acknowledged."""
+        """Appends records to the metadata topic, and waits until all are acknowledged.
+
+        The records of each user partition keep their order. Client properties that conflict with an
+        idempotent producer are ignored.
+        """
         failures: list[KafkaError] = []
-        durable = dict(pair for pair in self._config.items() if pair not in NOT_IDEMPOTENT)
-        with self._failures():
+        compatible_config = dict(
+            pair for pair in self._config.items() if pair not in NOT_IDEMPOTENT
+        )
+        with self._translating_errors():
             producer = Producer(
                 {
-                    **durable,
+                    **compatible_config,
                     "enable.idempotence": True,
                     "on_delivery": lambda error, _: failures.append(error) if error else None,
                 }
             )
-            partitions = len(self._partitions(AdminClient(self._config)))
+            partition_count = len(self._partitions(AdminClient(self._config)))
             for record in records:
-                _append(producer, record, partitions)
+                _append(producer, record, partition_count)
                 advance(1)
-            left = producer.flush(self.timeout_s)
+            unacknowledged = producer.flush(self.timeout_s)
             if failures:
                 raise KafkaException(failures[0])
-        if left:
-            raise DeadlineExceededError(f"{NAME}: {left} records were not acknowledged in time")
+        if unacknowledged:
+            raise DeadlineExceededError(
+                f"{NAME}: {unacknowledged} records were not acknowledged in time"
+            )
 
     def create(self, replication_factor: int) -> None:
-        """Create the topic with a broker's settings, unless it exists."""
+        """Creates the metadata topic with the settings that a broker would use, unless it exists."""
         new = NewTopic(NAME, _PARTITIONS, replication_factor, config=_CONFIG)
-        with self._failures():
+        with self._translating_errors():
             admin = AdminClient(self._config)
             try:
                 for future in admin.create_topics([new], request_timeout=self.timeout_s).values():
@@ -134,7 +142,7 @@ class MetadataTopic:
         Raises:
             RemoteResourceNotFoundError: there is no such topic.
         """
-        with self._failures():
+        with self._translating_errors():
             admin = AdminClient(self._config)
             listed = sorted(admin.list_topics(timeout=self.timeout_s).topics)
             if topic is not None and topic not in listed:
@@ -147,28 +155,30 @@ class MetadataTopic:
             ]
 
     def tiered_topics(self, names: Collection[str]) -> dict[str, bool]:
-        """The tiered ones among the topics, each with whether copying is on."""
+        """Returns, for each of the named topics that is tiered, whether its copying is enabled."""
         resources = [ConfigResource(ResourceType.TOPIC, name) for name in sorted(names)]
-        found = {}
-        with self._failures():
+        is_copying = {}
+        with self._translating_errors():
             admin = AdminClient(self._config)
             for start in range(0, len(resources), _DESCRIBED_AT_ONCE):
-                some = resources[start : start + _DESCRIBED_AT_ONCE]
-                futures = admin.describe_configs(some, request_timeout=self.timeout_s)
+                batch = resources[start : start + _DESCRIBED_AT_ONCE]
+                futures = admin.describe_configs(batch, request_timeout=self.timeout_s)
                 for resource, future in futures.items():
                     configs = future.result(self.timeout_s)
-                    on = {key for key in configs if str(configs[key].value).lower() == "true"}
-                    if "remote.storage.enable" in on:
-                        found[resource.name] = "remote.log.copy.disable" not in on
-        return found
+                    true_keys = {
+                        key for key in configs if str(configs[key].value).lower() == "true"
+                    }
+                    if "remote.storage.enable" in true_keys:
+                        is_copying[resource.name] = "remote.log.copy.disable" not in true_keys
+        return is_copying
 
     def log_starts(self, partitions: Collection[PartitionKey]) -> dict[PartitionKey, int | None]:
         """The log start offsets; None for a partition whose leader does not answer."""
-        found: dict[PartitionKey, int | None] = dict.fromkeys(partitions)
-        with self._failures():
+        starts: dict[PartitionKey, int | None] = dict.fromkeys(partitions)
+        with self._translating_errors():
             admin = AdminClient(self._config)
             # One partition without a leader would fail the request for all.
-            led = {
+            with_leader = {
                 (name, number)
                 for name, topic in admin.list_topics(timeout=self.timeout_s).topics.items()
                 for number, partition in topic.partitions.items()
@@ -176,14 +186,16 @@ class MetadataTopic:
             }
             keys = {(key.topic, key.partition): key for key in partitions}
             earliest = OffsetSpec.earliest()  # type: ignore[no-untyped-call]
-            asked = {TopicPartition(*key): earliest for key in keys.keys() & led}
-            futures = admin.list_offsets(asked, request_timeout=self.timeout_s) if asked else {}
+            requests = {TopicPartition(*key): earliest for key in keys.keys() & with_leader}
+            futures = (
+                admin.list_offsets(requests, request_timeout=self.timeout_s) if requests else {}
+            )
             for partition, future in futures.items():
                 if future.exception(2 * self.timeout_s) is None:
-                    found[keys[partition.topic, partition.partition]] = future.result().offset
-        return found
+                    starts[keys[partition.topic, partition.partition]] = future.result().offset
+        return starts
 
-    def _failures(self) -> AbstractContextManager[None]:
+    def _translating_errors(self) -> AbstractContextManager[None]:
         if tokens := self._config.get("oauth_cb"):
             tokens(timeout_s=self.timeout_s)  # librdkafka would hide why there is no token
         return translating_errors(str(self._config["bootstrap.servers"]))
@@ -206,25 +218,40 @@ class MetadataTopic:
         return sorted(found.partitions)
 
     def _read_all(self, consumer: Consumer, advance: Advance) -> list[Record]:
-        waiting = set(self._partitions(AdminClient(self._config)))
-        consumer.assign([TopicPartition(NAME, number, OFFSET_BEGINNING) for number in waiting])
-        values: dict[int, list[Record]] = {partition: [] for partition in waiting}
-        progress_at = time.monotonic()
-        while waiting:
+        """Consumes every partition of the metadata topic to its end, and returns the records.
+
+        Raises:
+            DeadlineExceededError: No message has arrived for `timeout_s`.
+        """
+        unfinished = set(self._partitions(AdminClient(self._config)))
+        consumer.assign([TopicPartition(NAME, number, OFFSET_BEGINNING) for number in unfinished])
+        records_by_partition: dict[int, list[Record]] = {partition: [] for partition in unfinished}
+        last_message_at = time.monotonic()
+        while unfinished:
             messages = consumer.consume(_MESSAGES_AT_ONCE, timeout=_POLL_S)
             if messages:
-                progress_at = time.monotonic()
-            elif time.monotonic() - progress_at > self.timeout_s:
+                last_message_at = time.monotonic()
+            elif time.monotonic() - last_message_at > self.timeout_s:
                 raise DeadlineExceededError(
-                    f"{NAME}: did not reach the end of partitions {sorted(waiting)}"
+                    f"{NAME}: did not reach the end of partitions {sorted(unfinished)}"
                 )
             for message in messages:
-                _take(message, values, waiting)
+                _take(message, records_by_partition, unfinished)
             advance(sum(message.error() is None for message in messages))
-        return [record for partition in sorted(values) for record in values[partition]]
+        return [
+            record
+            for partition in sorted(records_by_partition)
+            for record in records_by_partition[partition]
+        ]
 
 
 def _take(message: Message, values: dict[int, list[Record]], waiting: set[int]) -> None:
+    """Handles one consumed message or event.
+
+    A record is decoded and appended to its partition's list in `values`. The end of a partition
+    removes the partition from `waiting`, the set of partitions that are still being read. Errors
+    are raised unless they are transient.
+    """
     # Imported on use: loading kio would double the start-up time of every command.
     from aquifer_client.topic_metadata.codec import decode  # noqa: PLC0415
 
@@ -244,6 +271,10 @@ def _take(message: Message, values: dict[int, list[Record]], waiting: set[int]) 
 
 
 def _append(producer: Producer, record: Segment | Update, partitions: int) -> None:
+    """Queues a record for the partition of the metadata topic that Kafka would choose for it.
+
+    `partitions` is the metadata topic's partition count. Waits while the producer's queue is full.
+    """
     from aquifer_client.topic_metadata.codec import encode  # noqa: PLC0415
 
     where = record.segment_id.topic_id_partition

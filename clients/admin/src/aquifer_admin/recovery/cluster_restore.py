@@ -1,10 +1,16 @@
-"""Chooses a cluster manifest and has the metadata service restore it."""
+"""Chooses a cluster manifest and has the metadata service restore it.
+
+A cluster manifest is a snapshot of a cluster's topics, configs and group offsets in the bucket. A
+hand-over is the stored record of a topic's conversion to a coordinated one. The bucket's owner
+record says which database a cluster runs on.
+"""
 
 import asyncio
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
@@ -27,6 +33,8 @@ from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.peer import Storage
 
 _MIN_TIMEOUT_S = 300.0
+_MANIFEST_POLLS: Final = 20
+_MANIFEST_POLL_S: Final = 0.25
 _DEFAULT_RETENTION_MS = 7 * 86_400_000
 
 
@@ -35,6 +43,9 @@ class ClusterRestore:
     """A restore that passed its dry run.
 
     Attributes:
+        options: The request that `run` sends.
+        result: The response to the last run.
+        data: The manifest's bytes.
         written_ms: When the manifest was written; None if there is no readable one.
         corrupt: Sequence numbers of newer manifests that could not be read.
         hand_overs: The stored records of topics that were converted to coordinated ones.
@@ -61,7 +72,11 @@ class ClusterRestore:
         return segments.where(lambda key: self.ownership.get(key[1]) is not Ownership.FOREIGN)
 
     def past_retention(self, topic_id: str, segments: Sequence[PlannedSegment]) -> int:
-        """Counts segments older than `retention.ms`. An estimate: the brokers' defaults are not known yet."""
+        """Returns how many of a topic's segments are older than its `retention.ms`.
+
+        This is an estimate, because the brokers' defaults are not known yet. It is 0 for a topic
+        that is not proven to be this cluster's, and for a negative, unlimited retention.
+        """
         if self.ownership.get(topic_id) is Ownership.UNPROVEN:
             return 0
         retention_ms = self.result.retention_ms.get(topic_id, _DEFAULT_RETENTION_MS)
@@ -72,13 +87,15 @@ class ClusterRestore:
         )
 
     async def require_stopped(self, metadata: Metadata, storage: Storage) -> None:
-        """Returns once the cluster is known not to run on another database.
+        """Waits until the cluster is known not to run on another database.
+
+        It notes the version in the cluster's owner record, which the restored version must exceed.
 
         Raises:
             PreconditionError: The cluster is running.
         """
         state = await metadata.describe_recovery()
-        # With brokers on this database the restore itself is refused, and names them.
+        # If brokers run on this database, the restore itself fails with an error that names them.
         if not self.result.cluster_id or state.live_brokers:
             return
         stopped = await storage.await_cluster_stopped.within(_MIN_TIMEOUT_S)(
@@ -101,7 +118,11 @@ class ClusterRestore:
             )
 
     async def run(self, metadata: Metadata, *, dry_run: bool) -> None:
-        """Sends the restore and keeps its result. Topics beyond the first page are those of the last dry run."""
+        """Sends the restore, or its dry run, and stores the response in `result`.
+
+        The response's lists of topics are paged, and only a dry run can fetch the later pages. A
+        real restore therefore completes its result with the later pages of the last dry run.
+        """
         self.options.dry_run = dry_run
         result = page = await self._send(metadata, first_topic=0)
         if dry_run:
@@ -123,6 +144,10 @@ class ClusterRestore:
     async def _send(
         self, metadata: Metadata, *, first_topic: int
     ) -> recovery_pb2.RestoreClusterResponse:
+        """Streams the options, manifest and hand-overs to the metadata service; returns its response.
+
+        The response lists one page of topics, which starts at the index `first_topic`.
+        """
         self.options.first_topic = first_topic
 
         def parts() -> Iterator[recovery_pb2.RestoreClusterRequest]:
@@ -140,9 +165,12 @@ RecoveryState = recovery_pb2.DescribeRecoveryResponse
 
 
 async def await_newer_manifest(session: Session, state: RecoveryState) -> bool:
-    """Whether the store gets a manifest that was exported after `state` within a few seconds."""
+    """Waits a few seconds for a manifest newer than the one in `state`; returns whether it came.
+
+    Returns False after an error, or if the storage service is read-only.
+    """
     with suppress(AquiferError):
-        for attempt in range(20):
+        for attempt in range(_MANIFEST_POLLS):
             listing = await session.storage.list_manifests(with_owners=True)
             if listing.read_only:
                 break
@@ -152,8 +180,11 @@ async def await_newer_manifest(session: Session, state: RecoveryState) -> bool:
                 for manifest in listing.manifests
             ):
                 return True
-            # The change may already be in the manifest of `state`, after which an idle cluster writes none.
-            await (asyncio.sleep(0.25) if attempt else session.metadata.await_manifest())
+            # The first attempt asks for a manifest. The latest change may already be in the
+            # manifest of `state`, and an idle cluster would write no further one.
+            await (
+                asyncio.sleep(_MANIFEST_POLL_S) if attempt else session.metadata.await_manifest()
+            )
     return False
 
 
@@ -166,55 +197,67 @@ async def plan_own_restore(
     wanted_id: str | None,
     brokers: Sequence[int],
 ) -> ClusterRestore | None:
-    """Chooses the cluster, tells its topics from others, and dry-runs its restore.
+    """Chooses the cluster to restore, separates its topics from others', and dry-runs its restore.
 
     Returns None if only segments can be restored, because the database serves Apache Kafka.
-    `current_id` is the database's cluster id while its brokers run, and otherwise empty.
+
+    Args:
+        holdings: The segments in the store, and the clusters that wrote them.
+        current_id: The database's cluster id while its brokers run, and otherwise empty.
+        wanted_id: The cluster that the operator asked for, if any.
+        brokers: The brokers that the restored cluster waits for; empty for all that are known.
     """
     listing = await storage.list_manifests(with_owners=True)
-    # Without a running broker node, a running database is one of Apache Kafka, which keeps its topics itself.
+    # A database that is in use without any running broker node serves Apache Kafka, which keeps
+    # its topics itself.
     if not (current_id or wanted_id or brokers) and (await metadata.describe_owner()).running:
         return None
-    chosen = choose_cluster(listing, holdings.owners, current_id=current_id, wanted_id=wanted_id)
-    manifests = [manifest for manifest in listing.manifests if manifest.cluster_id == chosen]
+    chosen_cluster_id = choose_cluster(
+        listing, holdings.owners, current_id=current_id, wanted_id=wanted_id
+    )
+    manifests = [
+        manifest for manifest in listing.manifests if manifest.cluster_id == chosen_cluster_id
+    ]
     restore = await _plan_restore(
-        metadata, storage, manifests, brokers=brokers, default_cluster_id=chosen
+        metadata, storage, manifests, brokers=brokers, default_cluster_id=chosen_cluster_id
     )
     if wanted_id not in (None, restore.result.cluster_id):
         raise InvalidRequestError(
             f"the database has topics of cluster {restore.result.cluster_id}; restore cluster "
             f"{wanted_id} into an empty database"
         )
-    stored = holdings.segments
+    stored_segments = holdings.segments
     restore.read_only = listing.read_only
     if restore.result.cluster_id in listing.hand_over_cluster_ids:
         await _read_hand_overs(storage, restore)
     restore.options.restores_shards = True
+    # Any trace of a coordinated topic means that the journal must be rebuilt too.
     restore.options.restores_journal = (
         bool(restore.result.known_logs or restore.result.trashed_logs or restore.damage)
         or restore.result.cluster_id in listing.journal_cluster_ids
         or await _has_coordinated_files(storage, restore.result.cluster_id)
     )
     restore.ownership = classify(
-        {topic_id for _, topic_id, _ in stored},
+        {topic_id for _, topic_id, _ in stored_segments},
         listing,
         holdings.owners,
         cluster_id=restore.result.cluster_id,
         restored_ids={*restore.result.topic_ids, *restore.result.trashed_topics},
     )
-    others = {key for key, owner in restore.ownership.items() if owner is not Ownership.OWN}
-    copiers = {
+    unproven_ids = {key for key, owner in restore.ownership.items() if owner is not Ownership.OWN}
+    last_copying_brokers = {
         max(segments, key=lambda segment: segment.metadata.start_offset).metadata.broker_id
-        for (_, topic_id, _), segments in stored.items()
-        if topic_id not in others
+        for (_, topic_id, _), segments in stored_segments.items()
+        if topic_id not in unproven_ids
     }
-    restore.options.unproven_topic_ids.extend(sorted(others))
-    restore.options.segment_brokers.extend(sorted(copiers))
+    restore.options.unproven_topic_ids.extend(sorted(unproven_ids))
+    restore.options.segment_brokers.extend(sorted(last_copying_brokers))
     await restore.run(metadata, dry_run=True)
     return restore
 
 
 async def _read_hand_overs(storage: Storage, restore: ClusterRestore) -> None:
+    """Adds the cluster's stored hand-overs to `restore`, and notes corrupt ones as damage."""
     get = storage.get_hand_overs.within(_MIN_TIMEOUT_S)
     async with get.open(cluster_id=restore.result.cluster_id) as stored:
         async for hand_over in stored:
@@ -241,7 +284,10 @@ async def _plan_restore(
     brokers: Sequence[int],
     default_cluster_id: str,
 ) -> ClusterRestore:
-    """Dry-runs a restore from the newest readable manifest, or without one."""
+    """Dry-runs a restore from the newest readable manifest, or without a manifest if none is.
+
+    `manifests` is ordered from the newest to the oldest.
+    """
     restore = ClusterRestore(
         options=recovery_pb2.RestoreClusterRequest(
             stored_sequence=manifests[0].sequence if manifests else 0,
@@ -257,7 +303,9 @@ async def _plan_restore(
             ) as parts:
                 _, restore.data = await join_manifest(parts)
         except RemoteResourceNotFoundError:
-            continue  # The cluster is running, as in a rehearsal, and has replaced it since the listing.
+            # The cluster is running, as in a rehearsal, and has replaced this manifest since the
+            # listing.
+            continue
         restore.options.sequence = manifest.sequence
         try:
             await restore.run(metadata, dry_run=True)

@@ -1,7 +1,13 @@
-"""Finds the stored batches that belong in a hole of the mirror.
+"""Finds the batches in WAL files that belong in a hole of the mirror.
 
-A later batch of an idempotent producer proves that its earlier ones were committed. They cannot be
-appended after it, so they take the lost offsets.
+The journal records which batch got which offset, and the mirror is its copy in the bucket. An entry
+is one encoded batch or transaction marker of the journal; its first byte is its `Kind`. A hole is a
+range of offsets whose entries the mirror has lost. An undecided batch is in a WAL file, but has no
+entry.
+
+A passed batch is an undecided one of an idempotent producer whose later batch is mirrored. The
+later batch proves that the passed one was committed. The passed one cannot be appended after it, so
+it takes offsets in a hole.
 """
 
 from collections import defaultdict
@@ -19,11 +25,12 @@ _SEQUENCES: Final = 1 << 31
 
 @dataclass(slots=True)
 class Passed:
-    """A batch that the mirror lacks.
+    """A batch that the mirror lacks, although it has a later batch of the same producer.
 
     Attributes:
-        start_offset, end_offset: It was at the first or later, and before the second.
-        successors: The number of its producer's records between it and `end_offset`.
+        start_offset: The batch was at this offset or later.
+        end_offset: The batch was before this offset, at which the later batch begins.
+        successors: The number of the producer's records between the batch and `end_offset`.
     """
 
     stored: Undecided
@@ -39,9 +46,10 @@ class Passed:
 
 
 class Placement(NamedTuple):
-    """The passed batches, split at the log start.
+    """The passed batches, split into those that reach the log start and those below it.
 
-    The first that is not `deleted` begins `overhang` offsets below it.
+    Attributes:
+        overhang: The number of offsets by which the first live batch begins below the log start.
     """
 
     live: Sequence[Passed] = ()
@@ -55,69 +63,81 @@ def follows(sequence: int, other: int) -> bool:
 
 
 def find_passed(undecided: Iterable[Undecided], entries: Iterable[bytes]) -> list[Passed]:
-    """Returns the batches that a mirrored one of their producer follows, in order.
+    """Returns the passed batches among `undecided`, in order, each with its possible offsets.
 
-    It omits transactions, whose markers may be lost too.
+    `entries` are the log's mirrored entries. Transactional batches are omitted, because their
+    markers may be lost too.
     """
-    found = []
-    waiting: defaultdict[tuple[int, int], list[Passed]] = defaultdict(list)
+    candidates = []
+    by_producer: defaultdict[tuple[int, int], list[Passed]] = defaultdict(list)
     for stored in undecided:
         batch = RecordBatch(stored.placeholder)
         if batch.producer_id >= 0 and not (batch.is_transactional or stored.was_accepted):
-            found.append(passed := Passed(stored, batch))
-            waiting[batch.producer_id, batch.producer_epoch].append(passed)
-    if not found:
+            candidates.append(passed := Passed(stored, batch))
+            by_producer[batch.producer_id, batch.producer_epoch].append(passed)
+    if not candidates:
         return []
-    reached: dict[tuple[int, int], int] = {}
+    mirrored_end_by_producer: dict[tuple[int, int], int] = {}
     for mirrored in (batch_of(entry) for entry in entries if entry[0] == Kind.BATCH):
-        if not (queue := waiting.get(producer := (mirrored.producer_id, mirrored.producer_epoch))):
+        if not (
+            queue := by_producer.get(producer := (mirrored.producer_id, mirrored.producer_epoch))
+        ):
             continue
         while queue and not follows(queue[0].batch.base_sequence, mirrored.last_sequence):
             passed = queue.pop(0)
-            if follows(mirrored.base_sequence, passed.batch.last_sequence):  # Or it is a retry.
-                passed.start_offset = reached.get(producer, 0)
+            # If the mirrored batch does not follow the candidate, the candidate is a retry of it.
+            if follows(mirrored.base_sequence, passed.batch.last_sequence):
+                passed.start_offset = mirrored_end_by_producer.get(producer, 0)
                 passed.end_offset = mirrored.base_offset
                 distance = mirrored.base_sequence - passed.batch.last_sequence
                 passed.successors = (distance - 1) % _SEQUENCES
-        reached[producer] = mirrored.next_offset
-    return [passed for passed in found if passed.end_offset]
+        mirrored_end_by_producer[producer] = mirrored.next_offset
+    # A candidate that no mirrored batch follows still has the end offset 0.
+    return [passed for passed in candidates if passed.end_offset]
 
 
 def split_at_log_start(
     passed: Sequence[Passed], holes: Sequence[range], log_start: int
 ) -> Placement:
-    """Finds the deleted batches, which must not take the offsets of live ones.
+    """Separates the passed batches that were deleted, so that they take no live batch's offsets.
 
     The holes above the log start are given to the newest batches first. A batch that finds no room
-    there was below the log start.
+    in them, and may have been below the log start, counts as deleted.
     """
-    room = {
+    free_offsets = {
         hole: hole.stop - max(hole.start, log_start)
         for hole in reversed(holes)
         if hole.stop > log_start
     }
-    limits: dict[int, int] = {}
+    # By producer id, the offset by which the producer's earlier batches must end.
+    producer_limits: dict[int, int] = {}
     deleted = set()
-    # A producer's retry can be in a second file.
-    for each in reversed({_identity(each.batch): each for each in passed}.values()):
-        limit = min(each.end_offset, limits.get(each.batch.producer_id, each.end_offset))
-        possible = (
-            hole
-            for hole, free in room.items()
-            if each.start_offset <= hole.start and hole.stop <= limit
-            if free > 0 and each.size <= free + max(0, log_start - hole.start)
+    # A producer's retry can be in a second file, so each batch is counted only once.
+    for candidate in reversed(
+        {_identity(candidate.batch): candidate for candidate in passed}.values()
+    ):
+        limit = min(
+            candidate.end_offset,
+            producer_limits.get(candidate.batch.producer_id, candidate.end_offset),
         )
-        has_live_end = each.end_offset - each.successors > log_start
-        if has_live_end and (hole := next(possible, None)):
-            room[hole] -= each.size
-            limits[each.batch.producer_id] = hole.stop
-        elif each.start_offset < log_start:
-            limits[each.batch.producer_id] = 0
-            deleted.add(_identity(each.batch))
+        fitting_holes = (
+            hole
+            for hole, free in free_offsets.items()
+            if candidate.start_offset <= hole.start and hole.stop <= limit
+            if free > 0 and candidate.size <= free + max(0, log_start - hole.start)
+        )
+        has_live_end = candidate.end_offset - candidate.successors > log_start
+        if has_live_end and (hole := next(fitting_holes, None)):
+            free_offsets[hole] -= candidate.size
+            producer_limits[candidate.batch.producer_id] = hole.stop
+        elif candidate.start_offset < log_start:
+            producer_limits[candidate.batch.producer_id] = 0
+            deleted.add(_identity(candidate.batch))
     return Placement(
-        live=[each for each in passed if _identity(each.batch) not in deleted],
-        deleted=[each for each in passed if _identity(each.batch) in deleted],
-        overhang=-min([0, *room.values()]),
+        live=[candidate for candidate in passed if _identity(candidate.batch) not in deleted],
+        deleted=[candidate for candidate in passed if _identity(candidate.batch) in deleted],
+        # A batch that straddles the log start leaves its hole with a negative free count.
+        overhang=-min([0, *free_offsets.values()]),
     )
 
 
@@ -144,28 +164,37 @@ def fits(batch: RecordBatch, neighbours: Iterable[RecordBatch]) -> bool:
 def review_attempt(
     attempted: Sequence[bytes], passed: Sequence[Passed], mirrored: Iterable[bytes]
 ) -> tuple[list[bytes], int | None]:
-    """Returns the entries of an earlier attempt that can stay in their holes, and the first offset
-    that it may have chosen.
+    """Decides which entries of an earlier attempt at the rebuild can stay in their holes.
 
-    Its offsets may be the true ones, from a backup. The passed batches are therefore placed anew
-    only if one has no valid place.
+    The `attempted` entries may have the true offsets, from a backup. They are therefore kept,
+    except for duplicates of `mirrored` entries. But if any passed batch has no valid place among
+    them, the entries of all passed batches are dropped, so that those are placed anew.
+
+    Returns:
+        The entries to keep, and the first offset that the attempt may have chosen itself for a kept
+            entry, or None.
     """
     batches = {entry: batch_of(entry) for entry in attempted}
-    placed = {
+    by_identity = {
         _identity(batch): entry for entry, batch in batches.items() if batch.base_sequence >= 0
     }
     for batch in map(batch_of, mirrored):
-        if retry := placed.pop(_identity(batch), None):
+        if retry := by_identity.pop(_identity(batch), None):
             del batches[retry]
-    chosen, is_valid = set(), True
-    for each in passed:
-        if entry := placed.get(_identity(each.batch)):
-            chosen.add(entry)
-        if not (entry and each.start_offset <= batches[entry].base_offset < each.end_offset):
-            is_valid = False
-    if is_valid:
-        return list(batches), min((batches[entry].base_offset for entry in chosen), default=None)
-    return [entry for entry in batches if entry not in chosen], None
+    entries_of_passed, are_all_placed = set(), True
+    for passed_batch in passed:
+        if entry := by_identity.get(_identity(passed_batch.batch)):
+            entries_of_passed.add(entry)
+        if not (
+            entry
+            and passed_batch.start_offset <= batches[entry].base_offset < passed_batch.end_offset
+        ):
+            are_all_placed = False
+    if are_all_placed:
+        return list(batches), min(
+            (batches[entry].base_offset for entry in entries_of_passed), default=None
+        )
+    return [entry for entry in batches if entry not in entries_of_passed], None
 
 
 def _identity(batch: RecordBatch) -> tuple[int, int, int]:

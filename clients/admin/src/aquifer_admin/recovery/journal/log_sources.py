@@ -1,4 +1,11 @@
-"""Combines what a rebuild has read of one log, without I/O."""
+"""Combines what a rebuild has read of one coordinated partition's log, without I/O.
+
+A log has a tiered part, which is in segments, followed by the journal's entries. An entry is an
+encoded batch or transaction marker; its first byte is its `Kind`. A batch's entry is a placeholder
+that points into a WAL file. The mirror is the journal's copy in the bucket, and the spool holds
+what was read of it. An undecided batch is in a WAL file, but has no entry. Offsets are released
+once they are tiered or deleted, and their entries may then be dropped.
+"""
 
 import math
 import time
@@ -27,13 +34,15 @@ _CLOCK_ERROR_MS: Final = 5_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogSources:
-    """The sources of one log.
+    """The segments, journal entries and WAL files from which one log is rebuilt.
 
     Attributes:
+        evidence: What is known of the log besides its entries, such as its start offset.
         lacking: The segments whose records cannot be read.
         files: The WAL files in the bucket.
-        trimmed_offset: Below it, a mirror without damage lacks only what it has let go of.
-        has_start: The log's start is recorded.
+        trimmed_offset: Below this offset, an undamaged mirror lacks only the entries that it has
+            released.
+        has_start: The log's start offset is recorded.
     """
 
     key: LogKey
@@ -46,7 +55,7 @@ class LogSources:
     has_start: bool
 
     def tiered(self, until: float = math.inf) -> TieredPart:
-        """Finds the tiered part among the segments that begin before an offset."""
+        """Returns the log's tiered part, using only the segments that begin before `until`."""
 
         def has_any(offsets: range) -> bool:
             return self.has_mirrored(offsets) or self._has_unmirrored(offsets)
@@ -60,37 +69,41 @@ class LogSources:
         )
 
     def has_journal(self, offsets: range) -> bool:
-        """Whether the journal can serve all these offsets in place of the segments."""
+        """Whether the journal can serve all these offsets in place of the segments.
+
+        That needs consecutive entries whose WAL files exist.
+        """
         if any(
             segment.rewrite.erased_after and segment.end_offset >= offsets.start
             for segment in self.segments
         ):
-            return False  # The journal has values whose tombstones are gone.
+            # Compaction has removed tombstones, so the journal would bring deleted values back.
+            return False
         reached = offsets.start
         for entry in self.spool.entries(self.key, reached):
             batch = batch_of(entry)
-            is_stored = entry[0] != Kind.BATCH or self._is_stored(batch)
-            if batch.base_offset > reached or not is_stored or reached >= offsets.stop:
+            is_readable = entry[0] != Kind.BATCH or self._has_wal_file(batch)
+            if batch.base_offset > reached or not is_readable or reached >= offsets.stop:
                 break
             reached = batch.next_offset
         return reached >= offsets.stop
 
     def unserved(self, offsets: range) -> list[range]:
-        """Returns those of some offsets for which the journal has no entry, or one whose WAL file is missing."""
+        """Returns the parts of `offsets` that have no journal entry, or whose WAL file is missing."""
         served = (
             range(offset_of(entry), batch_of(entry).next_offset)
             for entry in self._entries_at(offsets)
-            if entry[0] != Kind.BATCH or self._is_stored(batch_of(entry))
+            if entry[0] != Kind.BATCH or self._has_wal_file(batch_of(entry))
         )
         return without([offsets], served)
 
     def has_mirrored(self, offsets: range) -> bool:
         """Whether the journal has a batch at these offsets whose WAL file is there."""
         entries = self._entries_at(offsets)
-        return any(self._is_stored(batch_of(each)) for each in entries if each[0] == Kind.BATCH)
+        return any(self._has_wal_file(batch_of(each)) for each in entries if each[0] == Kind.BATCH)
 
     def has_undecided(self, copied_ms: float) -> bool:
-        """Whether a segment that was copied at that time can follow a batch that the mirror lacks."""
+        """Whether an undecided batch is old enough to precede a segment copied at `copied_ms`."""
         stored = (RecordBatch(each.placeholder) for each in self.spool.undecided(self.key))
         return any(_may_precede(batch, copied_ms) for batch in stored)
 
@@ -98,30 +111,35 @@ class LogSources:
         entries = self.spool.entries(self.key, offsets.start)
         return takewhile(lambda entry: offset_of(entry) < offsets.stop, entries)
 
-    def _is_stored(self, batch: RecordBatch) -> bool:
+    def _has_wal_file(self, batch: RecordBatch) -> bool:
         return coordinates_of(batch).file in self.files
 
     def _has_unmirrored(self, offsets: range) -> bool:
-        """Whether the mirror has lost offsets of a segment without data, and a WAL file has an
-        undecided batch from that segment's time.
+        """Whether an undecided batch may hold records of the unreadable segment at `offsets`.
+
+        That is so if the mirror has a hole at these offsets, and an undecided batch's timestamp
+        lies between the highest timestamps before the segment and through its end.
         """
         first = max(offsets.start, self.trimmed_offset)
         holes = self.spool.gaps(self.key, first, offsets.stop)
         if not holes or holes[0].start >= offsets.stop:
             return False
-        known = [*self.segments, *(each.metadata for each in self.lacking)]
+        all_segments = [*self.segments, *(each.metadata for each in self.lacking)]
         after_ms, until_ms = (
-            max((each.max_timestamp_ms for each in known if each.end_offset < end), default=-1)
+            max(
+                (each.max_timestamp_ms for each in all_segments if each.end_offset < end),
+                default=-1,
+            )
             for end in (offsets.start, offsets.stop)
         )
-        stored = (RecordBatch(each.placeholder) for each in self.spool.undecided(self.key))
+        undecided = (RecordBatch(each.placeholder) for each in self.spool.undecided(self.key))
         copied_ms = max(
             (each.metadata.event_timestamp_ms for each in self.lacking if each.offsets == offsets),
             default=math.inf,
         )
         return any(
             after_ms < batch.max_timestamp_ms <= until_ms and _may_precede(batch, copied_ms)
-            for batch in stored
+            for batch in undecided
         )
 
     def lacks_deleted(self, tiered: TieredPart) -> bool:
@@ -138,27 +156,31 @@ class LogSources:
         return self.spool.gaps(self.key, self.tiered().released_offset, self.evidence.end_offset)
 
     def _kept_offset(self, tiered: TieredPart) -> int | None:
-        """Finds the unreleased batches that lead up to the log start without a loss."""
-        first, reached = None, max(tiered.end_offset, self.evidence.released_offset)
+        """Returns the first offset of the deleted, untiered records that the journal can keep.
+
+        The records are kept for the trash, and must form an unbroken, readable run up to the log
+        start. Returns None if there is no such run.
+        """
+        run_start, reached = None, max(tiered.end_offset, self.evidence.released_offset)
         if reached >= tiered.start_offset:
             return None
         for entry in self.spool.entries(self.key, reached):
             batch = batch_of(entry)
             if batch.base_offset >= tiered.start_offset:
                 break
-            if first is None or batch.base_offset != reached:
-                first = batch.base_offset
-            if entry[0] == Kind.BATCH and not self._is_stored(batch):
-                first = None
+            if run_start is None or batch.base_offset != reached:
+                run_start = batch.base_offset
+            if entry[0] == Kind.BATCH and not self._has_wal_file(batch):
+                run_start = None
             reached = batch.next_offset
-        return first if reached >= tiered.start_offset else None
+        return run_start if reached >= tiered.start_offset else None
 
     def bounded(self, tiered: TieredPart) -> TieredPart:
-        """Completes where a tiered part begins."""
+        """Sets the start offset and the kept offset of `tiered` in place, and returns it."""
         if not self.has_start and tiered.last is not None:
             # The log's start is not recorded, so its first segment defines it.
-            stored = chain(self.segments, (planned.metadata for planned in self.lacking))
-            first = min(segment.start_offset for segment in stored)
+            all_segments = chain(self.segments, (planned.metadata for planned in self.lacking))
+            first = min(segment.start_offset for segment in all_segments)
             tiered.start_offset = max(tiered.start_offset, first)
             tiered.gaps = without(tiered.gaps, [range(first)])
         tiered.kept_offset = self._kept_offset(tiered)
@@ -170,7 +192,11 @@ class LogSources:
         producers: ProducerState,
         verdicts: Mapping[Coordinates, Verdict] | None = None,
     ) -> tuple[LogReplay, Iterator[bytes]]:
-        """Begins a replay, which changes `producers`. It is complete once its entries are exhausted."""
+        """Returns a replay of the log, and an iterator over its entries after the tiered part.
+
+        The replay runs as the iterator is consumed, and changes `producers`. `verdicts` says what
+        to do with undecided batches that mirrored ones have overtaken.
+        """
         log = LogReplay(self.evidence, tiered, producers, self.files)
         now_ms = time.time_ns() // 1_000_000
         holes = self.spool.gaps(self.key, tiered.end_offset, 0)
@@ -185,5 +211,9 @@ class LogSources:
 
 
 def _may_precede(batch: RecordBatch, copied_ms: float) -> bool:
-    """Producers choose their timestamps, but no segment has a file whose WAL epoch began after its copy."""
+    """Whether a batch can be older than a segment that was copied at `copied_ms`.
+
+    Producers choose their timestamps, so this compares the WAL epoch of the batch's file, which is
+    a time: no segment has a batch from an epoch that began after the segment's copy.
+    """
     return coordinates_of(batch).file.epoch <= copied_ms + _CLOCK_ERROR_MS

@@ -1,4 +1,11 @@
-"""Reads the generation of the journal that a rebuild continues."""
+"""Reads the generation of the journal that a rebuild continues.
+
+The journal records which batch got which offset. A round is its entries of one database commit, and
+has a sequence number. The mirror is the bucket's copy of the rounds, and each shard has its own
+journal. Each rebuild starts a generation, and seals it with a round of `SEALING_TERM` if it found
+no damage. Higher terms number the coordinators that have owned the shard since. The spool is a
+temporary store for the entries.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -66,10 +73,10 @@ class Generation:
             self._runs.append((rounds[0].head.sequence, last.head.sequence, last.wal_epoch))
 
     def missing_rounds(self, *, deletable: bool) -> list[range]:
-        """Returns the sequence numbers that are missing before the last round.
+        """Returns the ranges of sequence numbers that are missing before the last round.
 
-        Without `deletable`, a gap counts only if it follows a round above the floor, since older
-        rounds are deleted once they are tiered.
+        Rounds at or below the floor are deleted once they are tiered, so a gap after such a round
+        is normal. It is included only with `deletable`.
         """
         missing = []
         reached, reached_epoch = start_of(self.number).sequence, 0
@@ -80,10 +87,13 @@ class Generation:
         return missing
 
     def _note(self, written: Round, key: LogKey, entry: bytes) -> None:
-        """Records what an entry says of the floor, of the generation's use and of its log's bounds."""
+        """Updates the floor, `is_used` and the log's bounds from one entry of the round `written`.
+
+        The floor is taken from the latest round, by term and sequence.
+        """
         if entry[0] == Kind.FLOOR:
-            if (place := (written.term, written.head.sequence)) >= self._floor_round:
-                self._floor_round, self.floor = place, decode_floor(entry)
+            if (round_order := (written.term, written.head.sequence)) >= self._floor_round:
+                self._floor_round, self.floor = round_order, decode_floor(entry)
             return
         self.is_used |= written.term > SEALING_TERM
         if entry[0] != Kind.NOTICE:  # A notice is about a log of another shard.
@@ -99,13 +109,11 @@ def _is_spooled(entry: bytes) -> bool:
 async def read_journal(
     mirror: JournalMirror, database: JournalStore | None, spool: Spool, *, may_write: bool
 ) -> tuple[dict[int, Generation], int]:
-    """Fills the spool. Returns the generation that was read, by shard, and the number of the next.
+    """Reads the entries of the generation to continue into the spool.
 
-    The first shard is always there.
-
-    The generation of a rebuild that was interrupted or found damage is passed over until brokers
-    have used it. A repeat therefore starts from the same objects, and from any that were restored
-    since.
+    That is the newest generation that was sealed or may have been used. The generation of a rebuild
+    that was interrupted or found damage is thus skipped until brokers have used it. A repeated
+    rebuild therefore starts from the same objects, and from any that were restored since.
 
     Args:
         mirror: The cluster's mirror.
@@ -113,28 +121,32 @@ async def read_journal(
             that cannot be read from the mirror.
         may_write: Whether to mirror the rounds that only the database has. A repeat needs them, and
             the rebuild deletes them from the database.
+
+    Returns:
+        What was read of the generation, by shard, and the number for the next generation. The first
+            shard is always included.
     """
     objects: defaultdict[int, list[MirrorObject]] = defaultdict(list)
     for name in await mirror.objects():
         objects[generation_of(name.last_sequence)].append(name)
     shards = (await database.describe()).shards if database else ()
-    in_database = max((generation_of(shard.head.sequence) for shard in shards), default=0)
-    numbers = sorted({0, *(objects or [in_database])}, reverse=True)
-    for number in numbers:
+    database_generation = max((generation_of(shard.head.sequence) for shard in shards), default=0)
+    newest_first = sorted({0, *(objects or [database_generation])}, reverse=True)
+    for number in newest_first:
         spool.clear()
-        stored = {info.shard for info in shards if in_database == number}
-        found = {FIRST_SHARD, *stored, *(name.shard for name in objects[number])}
-        generations = {shard: Generation(number, shard) for shard in sorted(found)}
+        database_shards = {info.shard for info in shards if database_generation == number}
+        shard_ids = {FIRST_SHARD, *database_shards, *(name.shard for name in objects[number])}
+        generations = {shard: Generation(number, shard) for shard in sorted(shard_ids)}
         await in_parallel(
             _read_object(mirror, name, generations[name.shard], spool) for name in objects[number]
         )
         is_in_force = False
         for shard, generation in generations.items():
             names = [name for name in objects[number] if name.shard == shard]
-            if database and shard in stored:
-                mirrored = max((name.last_sequence for name in names), default=0)
+            if database and shard in database_shards:
+                last_mirrored = max((name.last_sequence for name in names), default=0)
                 await _read_database(
-                    database, generation, spool, mirror if may_write else None, mirrored
+                    database, generation, spool, mirror if may_write else None, last_mirrored
                 )
             is_in_force |= _is_in_force(generation, {name.term for name in names})
         if is_in_force:
@@ -143,7 +155,7 @@ async def read_journal(
         for missing in generation.missing_rounds(deletable=False):
             cause = f"rounds {missing[0]}-{missing[-1]} are missing from the mirror"
             generation.damage.append(name_in_shard(cause, shard))
-    return generations, max(numbers[0], in_database) + 1
+    return generations, max(newest_first[0], database_generation) + 1
 
 
 def _is_in_force(generation: Generation, terms: set[int]) -> bool:
@@ -160,10 +172,13 @@ def _is_in_force(generation: Generation, terms: set[int]) -> bool:
 async def _read_object(
     mirror: JournalMirror, name: MirrorObject, generation: Generation, spool: Spool
 ) -> None:
+    """Adds the rounds of one mirror object to the generation, or records the object as damage."""
     try:
         generation.add(decode_rounds(await mirror.get(name)), spool)
     except RemoteResourceNotFoundError:
-        pass  # A running cluster has deleted it. If it was needed, its rounds or offsets are reported.
+        # A running cluster has deleted the object. If it was needed, its rounds or offsets are
+        # reported as missing later.
+        pass
     except CorruptDataError as error:
         generation.damage.append(f"mirror object {name.text} is corrupt: {error.message}")
 
@@ -175,15 +190,21 @@ async def _read_database(
     mirror: JournalMirror | None,
     mirrored: int,
 ) -> None:
-    readable, missing = generation.last_sequence, generation.missing_rounds(deletable=False)
+    """Adds the rounds in the database to the generation, after the mirror has been read.
+
+    If `mirror` is given, each round that could not be read from it is written to it. `mirrored` is
+    the highest sequence number in the names of the mirror's objects, whether readable or not.
+    """
+    last_readable, missing = generation.last_sequence, generation.missing_rounds(deletable=False)
     try:
         async with aclosing(database.rounds(generation.shard)) as rounds:
             async for round_ in rounds:
                 generation.add([round_], spool)
                 sequence = round_.head.sequence
-                is_only_copy = sequence > readable or any(sequence in gap for gap in missing)
+                is_only_copy = sequence > last_readable or any(sequence in gap for gap in missing)
                 if mirror is not None and is_only_copy:
-                    # A corrupt object keeps its name, so the copies of its rounds need others.
+                    # A corrupt object keeps its name, so the copies of its rounds get names with
+                    # another term.
                     term = round_.term if sequence > mirrored else REBUILD_TERM
                     name = MirrorObject(round_.wal_epoch, generation.shard, term, sequence)
                     await mirror.put(name, round_.data)

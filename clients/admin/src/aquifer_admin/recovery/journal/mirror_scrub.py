@@ -1,4 +1,10 @@
-"""Checks that a rebuild could read the journal's mirror, while the cluster adds and deletes objects."""
+"""Checks that a rebuild could read the journal's mirror, while the cluster keeps changing it.
+
+The mirror is the bucket's copy of the coordinator's journal. Each mirror object holds consecutive
+rounds (database commits) of one shard, and its name gives the last round's sequence number and WAL
+epoch. A WAL epoch is free once its files and mirror objects may be deleted, so their absence is no
+damage. `EpochUse` says which epochs are free, and which ranges of them are in use.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -45,9 +51,9 @@ class _Checked:
 async def scrub_mirror(
     database: JournalStore, mirror: JournalMirror, *, shallow: bool
 ) -> list[MirrorDamage]:
-    """The damage to objects of the database's generation that are not due for deletion.
+    """Returns the missing and unreadable parts of the mirror's current generation.
 
-    `shallow` reads only their names.
+    Objects of free WAL epochs are ignored. With `shallow`, only the objects' names are read.
     """
     if not (shards := await database.describe()).shards:
         return []
@@ -61,27 +67,31 @@ async def scrub_mirror(
                 by_shard[name.shard].append(name)
         return by_shard
 
-    # A listing may skip an object that is written meanwhile, and include a later one.
-    earlier, names = await listed(), await listed()
-    wanted = [name for info in shards.shards for name in names[info.shard]]
+    # A listing may skip an object that is written meanwhile, and include a later one. A gap in the
+    # second listing therefore counts only up to the last round of the first listing.
+    first_listing, names = await listed(), await listed()
+    to_check = [name for info in shards.shards for name in names[info.shard]]
     checked = (
-        [_Checked(name) for name in wanted]
+        [_Checked(name) for name in to_check]
         if shallow
-        else list(filter(None, await in_parallel(_check(mirror, name) for name in wanted)))
+        else list(filter(None, await in_parallel(_check(mirror, name) for name in to_check)))
     )
-    # Read last, so that whatever was deleted so far counts as free.
+    # The use of epochs is read last, so that whatever was deleted so far counts as free.
     use = await database.epoch_use() or EpochUse(
         cluster_id=shards.cluster_id, floor=shards.wal_floor, used=frozenset()
     )
     start, details = start_of(generation).sequence, []
-    for info, before in zip(shards.shards, used_before, strict=True):
-        settled = max((name.last_sequence for name in earlier[info.shard]), default=0)
-        own = (result for result in checked if result.name.shard == info.shard)
-        gaps = [gap for gap in _gaps(own, start, use) if gap.start <= settled]
-        if info.checkpoint_sequence > max(start, settled):
-            gaps.append(range(max(start, settled) + 1, info.checkpoint_sequence + 1))
+    for info, use_before in zip(shards.shards, used_before, strict=True):
+        settled_sequence = max(
+            (name.last_sequence for name in first_listing[info.shard]), default=0
+        )
+        shard_results = (result for result in checked if result.name.shard == info.shard)
+        gaps = [gap for gap in _gaps(shard_results, start, use) if gap.start <= settled_sequence]
+        # The mirror must reach at least the shard's checkpoint.
+        if info.checkpoint_sequence > max(start, settled_sequence):
+            gaps.append(range(max(start, settled_sequence) + 1, info.checkpoint_sequence + 1))
         lost = [f"no object has rounds {gap[0]}-{gap[-1]}" for gap in gaps]
-        lost += _lost_epochs(use.used & before.used if before else (), names[info.shard])
+        lost += _lost_epochs(use.used & use_before.used if use_before else (), names[info.shard])
         details += [name_in_shard(detail, info.shard) for detail in lost]
     return [
         *_one_per_key(
@@ -94,6 +104,8 @@ async def scrub_mirror(
 
 
 async def _check(mirror: JournalMirror, name: MirrorObject) -> _Checked | None:
+    """Reads one mirror object, and checks its rounds against its name. Returns None if it is gone."""
+
     def damaged(problem: str, detail: str) -> _Checked:
         return _Checked(name, damage=MirrorDamage(problem=problem, name=name.text, detail=detail))
 
@@ -114,7 +126,12 @@ async def _check(mirror: JournalMirror, name: MirrorObject) -> _Checked | None:
 
 
 def _gaps(checked: Iterable[_Checked], reached: int, use: EpochUse) -> Iterator[range]:
-    """Yields the missing rounds that cannot have been deleted with their WAL epoch."""
+    """Yields the ranges of rounds after the sequence number `reached` that no object holds.
+
+    A gap is ignored if a WAL epoch around it is free, because its rounds may have been deleted. A
+    gap before an object that was not read is ignored too, since that object's first round is
+    unknown.
+    """
     runs = sorted(
         (
             result.first_sequence or result.name.last_sequence,
@@ -131,22 +148,26 @@ def _gaps(checked: Iterable[_Checked], reached: int, use: EpochUse) -> Iterator[
 
 
 def _has_free(use: EpochUse, first: int, last: int) -> bool:
-    """Whether an epoch in the range may be deleted.
+    """Whether any WAL epoch from `first` through `last` is free.
 
-    Epochs jump at a rebuild, so only the possible starts of free ranges are tried.
+    Epochs jump at a rebuild, so only the epochs at which a free range can start are tried.
     """
     starts = (first, *(end + 1 for _, end in use.used))
     return any(use.is_free(epoch) for epoch in starts if first <= epoch <= last)
 
 
 def _lost_epochs(used: Iterable[tuple[int, int]], names: Sequence[MirrorObject]) -> list[str]:
-    """Finds the loss of the oldest objects, which looks like their deletion in the sequence of rounds."""
-    stored = {name.wal_epoch for name in names}
+    """Returns a message for each `used` range of WAL epochs in which the mirror has no object.
+
+    This finds the loss of the oldest objects, which the sequence of rounds cannot tell from their
+    regular deletion.
+    """
+    mirrored_epochs = {name.wal_epoch for name in names}
     return [
         f"no object has the untiered entries of WAL epochs {first}-{last}"
         for first, last in sorted(used)
         # A range from 0 belongs to no journal chunk: it keeps the files from before an unconfirmed rebuild.
-        if first > 0 and not any(first <= epoch <= last for epoch in stored)
+        if first > 0 and not any(first <= epoch <= last for epoch in mirrored_epochs)
     ]
 
 

@@ -1,4 +1,10 @@
-"""Sorts the journal by partition. It can exceed the memory, so it is kept in a temporary SQLite database."""
+"""Sorts the journal by partition, in a temporary SQLite database because it can exceed memory.
+
+An entry is one encoded record of the journal; its first byte is its `Kind`. Batch and marker
+entries have offsets. An outcome records how a commit ended for a batch without giving it offsets,
+and a notice records a marker of another shard's log. A term numbers the coordinators that have
+owned the journal. Coordinates locate a batch in a WAL file, and the column `stored` holds them.
+"""
 
 import sqlite3
 from collections.abc import Iterable, Iterator
@@ -69,7 +75,7 @@ class Undecided(NamedTuple):
 
 
 class Spool:
-    """The entries and stored batches by log.
+    """The journal's entries, and the batches that were found in WAL files, by log.
 
     Adding is idempotent. Methods raise `sqlite3.Error` if the temporary directory is full.
     """
@@ -90,7 +96,7 @@ class Spool:
 
     def add_entries(self, term: int, entries: Iterable[tuple[LogKey, bytes]]) -> None:
         """Adds the batches, markers, outcomes and notices that a coordinator wrote in one term."""
-        placed, outcomes, notices = [], [], []
+        with_offsets, outcomes, notices = [], [], []
         for key, entry in entries:
             if entry[0] == Kind.OUTCOME:
                 coordinates, error_code = Outcome.decode(entry)[:2]
@@ -100,9 +106,13 @@ class Spool:
             else:
                 batch = batch_of(entry)
                 is_batch = entry[0] == Kind.BATCH
-                stored = _identity(encoded_coordinates(entry[1:])) if is_batch else None
-                placed.append((key, batch.base_offset, term, batch.last_offset, stored, entry))
-        self._database.executemany("INSERT OR IGNORE INTO entry VALUES (?, ?, ?, ?, ?, ?)", placed)
+                batch_identity = _identity(encoded_coordinates(entry[1:])) if is_batch else None
+                with_offsets.append(
+                    (key, batch.base_offset, term, batch.last_offset, batch_identity, entry)
+                )
+        self._database.executemany(
+            "INSERT OR IGNORE INTO entry VALUES (?, ?, ?, ?, ?, ?)", with_offsets
+        )
         self._database.executemany("INSERT OR IGNORE INTO outcome VALUES (?, ?)", outcomes)
         self._database.executemany("INSERT OR IGNORE INTO notice VALUES (?, ?)", notices)
 
@@ -124,18 +134,21 @@ class Spool:
         )
 
     def take_displaced(self, key: LogKey) -> Iterator[bytes]:
-        """Removes and yields the entries whose offsets a later coordinator assigned again after a
-        database failover. The rest do not overlap.
+        """Removes and yields the entries whose offsets a coordinator of a later term assigned again.
+
+        That happens after a database failover. The remaining entries do not overlap.
         """
-        starts = self._database.execute(
+        first_offset_by_term = self._database.execute(
             "SELECT term, min(first_offset) FROM entry WHERE key = ? GROUP BY term ORDER BY term",
             (key,),
         ).fetchall()
-        for number, (term, _) in enumerate(starts[:-1]):
-            cut = min(offset for _, offset in starts[number + 1 :])
+        for index, (term, _) in enumerate(first_offset_by_term[:-1]):
+            reassigned_from = min(offset for _, offset in first_offset_by_term[index + 1 :])
             rows = "FROM entry WHERE key = ? AND term = ? AND last_offset >= ?"
-            yield from self._column(f"SELECT data {rows} ORDER BY first_offset", key, term, cut)
-            self._database.execute(f"DELETE {rows}", (key, term, cut))
+            yield from self._column(
+                f"SELECT data {rows} ORDER BY first_offset", key, term, reassigned_from
+            )
+            self._database.execute(f"DELETE {rows}", (key, term, reassigned_from))
 
     def entries(self, key: LogKey, offset: int = 0) -> Iterator[bytes]:
         """A log's batches and markers, from the one that holds an offset."""
@@ -150,7 +163,10 @@ class Spool:
         return any(self._column("SELECT data FROM entry WHERE key = ? AND stored = ?", key, stored))
 
     def gaps(self, key: LogKey, start: int, end: int) -> list[range]:
-        """The offsets from `start` that no entry has, up to the last entry or `end`."""
+        """Returns the ranges of offsets from `start` on that no entry has.
+
+        The search extends to the last entry or to `end`, whichever is later.
+        """
         query = "SELECT first_offset, last_offset FROM entry WHERE key = ? AND last_offset >= ? ORDER BY 1"
         gaps = []
         for first, last in self._database.execute(query, (key, start)):
@@ -171,7 +187,7 @@ class Spool:
         return self._database.execute(query, (key,))
 
     def placed_files(self) -> Iterator[tuple[int, WalFileId]]:
-        """The files with batches in any log, each with the term that placed them, in the order of terms."""
+        """Yields each term with every WAL file whose batches got offsets in it, ordered by term."""
         query = (
             "SELECT term, data FROM entry WHERE stored IS NOT NULL GROUP BY term, substr(stored, "
             f"1, {_FILE_BYTES}) ORDER BY term"
@@ -189,9 +205,9 @@ class Spool:
 
 
 def _identity(coordinates: bytes) -> bytes:
-    """The encoded coordinates that identify a batch.
+    """Returns the encoded coordinates that identify a batch.
 
-    They are the same under both names of a file whose upload was repeated.
+    A file whose upload was repeated has two names, so the file's original name is used.
     """
     file = file_id(coordinates[:_FILE_BYTES])
     if file == (original := file.original):
