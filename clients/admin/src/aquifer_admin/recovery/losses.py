@@ -33,7 +33,14 @@ class LostRecords:
 
 
 class TopicLosses:
-    """Finds and accepts the losses in some partitions of one topic."""
+    """Finds and accepts the losses in some partitions of one topic.
+
+    A gap is a range of offsets whose records are lost. It is open until an operator accepts it,
+    after which consumers skip it.
+
+    Attributes:
+        accepted: The accepted gaps in the partitions.
+    """
 
     def __init__(
         self,
@@ -53,7 +60,7 @@ class TopicLosses:
         self.accepted = [
             gap for gap in topic.gaps if gap.accepted and gap.partition in self._partitions
         ]
-        self._in_files: list[Gap] = []
+        self._gaps_in_wal_files: list[Gap] = []
 
     async def require_right_store(self) -> None:
         """Raises `PreconditionError` if a storage replica has a finding, since objects may then only seem lost."""
@@ -66,10 +73,15 @@ class TopicLosses:
             )
 
     async def damaged_files(self, *, shallow: bool) -> list[LostRecords]:
-        """Returns the records in missing or corrupt WAL files whose loss is not accepted yet."""
+        """Returns the records in missing or corrupt WAL files whose loss is not accepted yet.
+
+        It remembers their offsets for `accept`. With `shallow`, the files' contents are not
+        checked.
+        """
         coordinated, referenced = is_coordinated(self._topic.configs), defaultdict(set)
         if not coordinated:
-            # The catalog lacks a file that was lost before a manager had heard of it.
+            # The catalog of WAL files lacks one that was lost before a manager had heard of it,
+            # so the leaders are asked which files their logs refer to.
             for where in self._partitions.values():
                 files, _ = await self._ask_leader(where) or ([], [])
                 for name in files:
@@ -91,11 +103,15 @@ class TopicLosses:
             accepted = (gap.offsets for gap in self.accepted if gap.partition == number)
             if lost := without(offsets, accepted):
                 losses.append(LostRecords(damage=damage, offsets=lost))
-                self._in_files += [Gap(number, gap.start, gap.stop) for gap in lost]
+                self._gaps_in_wal_files += [Gap(number, gap.start, gap.stop) for gap in lost]
         return losses
 
     async def forget_arrived(self, damaged: Sequence[LostRecords] | None) -> None:
-        """Takes back the recorded gaps whose objects have arrived. `damaged` is the result of `damaged_files`."""
+        """Removes the open gaps whose records are in the store again.
+
+        `damaged` is the result of `damaged_files`, whose offsets stay lost. A partition is skipped
+        if the offsets in one of its damaged files are unknown.
+        """
         clients, coordinated = Clients.of(self._session), is_coordinated(self._topic.configs)
         for number, where in self._partitions.items():
             gaps = [
@@ -110,7 +126,10 @@ class TopicLosses:
                 await revise_gaps(clients.metadata, str(where.topic_id), number, "found", arrived)
 
     async def record_for_link(self, lost: Iterable[Gap]) -> None:
-        """Records the losses of a linked topic as open gaps, from which its link learns that the copy is not whole."""
+        """Records losses as open gaps if a link is copying the topic.
+
+        The link learns from the gaps that its copy is incomplete.
+        """
         if is_being_copied(self._topic.configs):
             topic_id = str(self._topic.topic_id)
             for gap in lost:
@@ -121,23 +140,29 @@ class TopicLosses:
     async def accept(self, removed: Iterable[Gap] = ()) -> None:
         """Accepts the losses that the audit and `damaged_files` have found.
 
+        If the audit found that a log start rose or a log end fell, the partitions' bounds are
+        accepted too.
+
         Args:
-            removed: The offsets of the segments that the scrub has given up. The audit misses those
-                of a topic in the trash, and the first ones of a linked topic, whose log seems to
+            removed: The offsets of the segments that the scrub has given up. The audit misses them
+                in a topic in the trash, and at the start of a linked topic, whose log seems to
                 start with its next segment.
         """
         audit = await read_audit_of(self._session, self._topic)
-        misses_removed = audit.misses_segments or is_being_copied(self._topic.configs)
-        unaudited = await self._in_no_segment(removed) if misses_removed else []
-        has_moved = any(finding.code in MOVED_BOUNDS for finding in audit.findings)
-        moved = list(self._partitions) if has_moved else []
-        found = (*audit.gaps, *self._in_files, *unaudited)
+        audit_misses_removed = audit.misses_segments or is_being_copied(self._topic.configs)
+        unaudited = await self._in_no_segment(removed) if audit_misses_removed else []
+        have_bounds_moved = any(finding.code in MOVED_BOUNDS for finding in audit.findings)
+        with_moved_bounds = list(self._partitions) if have_bounds_moved else []
+        found = (*audit.gaps, *self._gaps_in_wal_files, *unaudited)
         gaps = [gap for gap in found if gap.partition in self._partitions]
-        await self._session.metadata.accept_gaps(str(self._topic.topic_id), gaps, moved)
+        await self._session.metadata.accept_gaps(str(self._topic.topic_id), gaps, with_moved_bounds)
         self.accepted = sorted({*self.accepted, *gaps})
 
     async def audit(self) -> list[Finding]:
-        """Returns the audit's findings about missing offsets, and about checks that it could not make."""
+        """Returns the audit's findings about lost offsets or moved bounds in the partitions.
+
+        Findings that name no partition, such as checks that could not be made, are included too.
+        """
         return [
             finding
             for finding in (await read_audit_of(self._session, self._topic)).findings
@@ -149,7 +174,7 @@ class TopicLosses:
         ]
 
     async def _in_no_segment(self, removed: Iterable[Gap]) -> list[Gap]:
-        """Leaves out the offsets that another segment holds, such as a partial copy."""
+        """Returns the parts of `removed` that no finished segment, such as a partial copy, holds."""
         ranges, gaps = defaultdict(list), list[Gap]()
         for gap in removed:
             ranges[gap.partition].append(gap.offsets)
@@ -165,13 +190,18 @@ class TopicLosses:
     async def _ask_leader(
         self, where: TopicIdPartition, *files: str
     ) -> tuple[list[str], list[range]] | None:
+        """Asks a partition's leader about its WAL files. Returns None if the leader cannot answer.
+
+        Returns the names of the files that the log refers to, and the offsets that it has in
+        `files`.
+        """
         if not (address := self._addresses.get(self._topic.partitions[where.partition].leader)):
             return None
         broker = self._session.broker(address)
         try:
             return await broker.find_wal_offsets(where, files)
         except AquiferError as error:
-            # The other partitions do not wait for this broker again.
+            # The broker is forgotten, so that the other partitions do not wait for it again.
             if not isinstance(error, NotLeaderError):
                 self._addresses = {
                     key: other for key, other in self._addresses.items() if other != address

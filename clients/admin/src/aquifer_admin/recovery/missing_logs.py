@@ -1,4 +1,7 @@
-"""Works out what the logs that brokers lack would cost, and gives them up."""
+"""Finds the replicas whose brokers have lost their logs, and gives those logs up.
+
+A partition without a leader waits for such replicas, because they may have had committed records.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -49,10 +52,12 @@ class MissingLog:
 async def find_missing_logs(
     session: Session, broker_ids: Collection[int], topics: Collection[str]
 ) -> list[MissingLog]:
-    """Returns the logs that some brokers lack, of the named topics or else of all, sorted by broker.
+    """Returns the logs that the brokers lack in leaderless partitions, sorted by broker.
+
+    It searches the named `topics`, or all topics if none is named.
 
     Raises:
-        RemoteResourceNotFoundError: a broker or topic does not exist.
+        RemoteResourceNotFoundError: A broker or topic does not exist.
     """
     snapshot = await session.metadata.snapshot()
     _check_names(snapshot, broker_ids, topics)
@@ -91,8 +96,13 @@ async def give_up_logs(session: Session, logs: Sequence[MissingLog]) -> list[Mis
 def _missing_log(
     topic: TopicInfo, info: PartitionInfo, broker_id: int, named: Collection[int]
 ) -> MissingLog:
+    """Describes one broker's missing replica, without regard to remote segments.
+
+    `named` holds all brokers whose missing logs are being given up together.
+    """
     directory_id = info.directories.get(broker_id)
-    settled = {*info.log_ends, *(other for other in named if other in info.missing_replicas)}
+    # The partition need not wait for a replica that has reported its log end or is given up too.
+    not_awaited = {*info.log_ends, *(other for other in named if other in info.missing_replicas)}
     return MissingLog(
         broker_id=broker_id,
         topic=topic.name,
@@ -102,7 +112,7 @@ def _missing_log(
         directory_id=None if directory_id == UNKNOWN_DIRECTORY else directory_id,
         kept_end_offset=max((end.offset for end in info.log_ends.values()), default=0),
         known_end_offset=info.missing_replicas[broker_id],
-        may_be_on=[other for other in info.possibly_complete if other not in settled],
+        may_be_on=[other for other in info.possibly_complete if other not in not_awaited],
     )
 
 
@@ -113,12 +123,14 @@ async def _tiered_ends(session: Session, topic_ids: Sequence[str]) -> Mapping[tu
         for page in await listing(topic_ids=topic_ids[start : start + _TOPICS_PER_LISTING]):
             for stored in page.partitions:
                 where = stored.topic_id_partition
+                # `segment_runs` is a flat list of (leader epoch, start offset, end offset).
                 end = max([stored.log_start_offset, *stored.segment_runs[2::3]])
                 ends[where.topic_id, where.partition] = end
     return ends
 
 
 def _check_names(snapshot: Snapshot, broker_ids: Collection[int], topics: Collection[str]) -> None:
+    """Raises `RemoteResourceNotFoundError` for the first broker or topic that does not exist."""
     known = {broker.broker_id for broker in snapshot.brokers}
     for broker_id in sorted({*broker_ids} - known):
         raise no_such_broker(broker_id, known)

@@ -1,6 +1,7 @@
-"""Decides which cluster a rebuild restores, and which stored topics are its own.
+"""Decides which cluster a rebuild restores, and which stored topics belong to that cluster.
 
-Clusters may share a bucket and key prefix.
+Clusters may share a bucket and key prefix. A segment's owner is the cluster that wrote it. The
+owner is `external` if it is Apache Kafka, and not Aquifer's own broker nodes.
 """
 
 from collections.abc import Collection, Mapping
@@ -30,23 +31,29 @@ class Ownership(StrEnum):
 def choose_cluster(
     listing: ListManifestsResponse, owners: Owners, *, current_id: str, wanted_id: str | None
 ) -> str:
-    """The id of the cluster to restore; empty if the store names none.
+    """Returns the id of the cluster to restore; empty if the store names none.
 
-    Without a choice, a cluster of broker nodes is preferred, then Apache Kafka, then a cluster that has stored nothing.
+    `wanted_id` is the operator's choice. Without it, the candidates are the clusters of broker
+    nodes, or else those of Apache Kafka, or else those that have stored nothing. Among several
+    candidates, only `current_id`, the cluster that runs on the database, is chosen.
 
     Raises:
         InvalidRequestError: The cluster is ambiguous, or the store does not know `wanted_id`.
     """
-    written = {
+    newest_manifest_ms = {
         manifest.cluster_id: manifest.modified_ms for manifest in reversed(listing.manifests)
     }
-    named = {owner for named_owners in owners.values() for owner in named_owners}
-    nodes = {
-        *written,
+    segment_owners = {owner for topic_owners in owners.values() for owner in topic_owners}
+    node_clusters = {
+        *newest_manifest_ms,
         *listing.journal_cluster_ids,
-        *(owner.cluster_id for owner in named if not owner.external),
+        *(owner.cluster_id for owner in segment_owners if not owner.external),
     }
-    candidates = nodes or {owner.cluster_id for owner in named} or set(listing.owned_cluster_ids)
+    candidates = (
+        node_clusters
+        or {owner.cluster_id for owner in segment_owners}
+        or set(listing.owned_cluster_ids)
+    )
     known = _cluster_ids(listing, owners)
     if wanted_id is None and current_id in candidates:
         return current_id
@@ -55,7 +62,9 @@ def choose_cluster(
     if wanted_id is not None and wanted_id in known:
         return wanted_id
     choices = ", ".join(
-        f"{name} (written {as_time(written[name])})" if name in written else f"{name} (no manifest)"
+        f"{name} (written {as_time(newest_manifest_ms[name])})"
+        if name in newest_manifest_ms
+        else f"{name} (no manifest)"
         for name in sorted(known)
     )
     raise InvalidRequestError(
@@ -80,26 +89,28 @@ def classify(
         cluster_id: The cluster being restored.
         restored_ids: Its topics according to its manifest or database.
     """
-    own, kafka = (
+    as_nodes, as_kafka = (
         SegmentOwner(cluster_id=cluster_id, external=external) for external in (False, True)
     )
     has_nodes = (
         bool(restored_ids)
         or any(manifest.cluster_id == cluster_id for manifest in listing.manifests)
         or cluster_id in listing.journal_cluster_ids
-        or any(own in named_owners for named_owners in owners.values())
+        or any(as_nodes in named_owners for named_owners in owners.values())
     )
-    has_list = bool(restored_ids or listing.manifests)
+    has_topic_list = bool(restored_ids or listing.manifests)
     # Stored by 0.1.0: a bucket with neither cluster manifests nor owners.
-    is_alone = not has_list and _cluster_ids(listing, owners) <= {cluster_id}
+    is_only_cluster = not has_topic_list and _cluster_ids(listing, owners) <= {cluster_id}
 
     def ownership(topic_id: str) -> Ownership:
-        named = owners.get(topic_id, frozenset())
-        if topic_id in restored_ids or own in named:
+        topic_owners = owners.get(topic_id, frozenset())
+        if topic_id in restored_ids or as_nodes in topic_owners:
             return Ownership.OWN
-        if any(not owner.external for owner in named):
+        if any(not owner.external for owner in topic_owners):
             return Ownership.FOREIGN
-        is_own = (kafka in named and not has_nodes) if named else is_alone
+        # Apache Kafka's segments are the cluster's own only if it has no broker nodes. Segments
+        # without an owner are its own only if the bucket shows no other cluster.
+        is_own = (as_kafka in topic_owners and not has_nodes) if topic_owners else is_only_cluster
         return Ownership.OWN if is_own else Ownership.UNPROVEN
 
     return {topic_id: ownership(topic_id) for topic_id in topic_ids}

@@ -136,9 +136,9 @@ async def plan(
     keep_stale: bool = False,
     progress: Progress = unobserved,
 ) -> Plan:
-    """Reads the store and chooses the cluster.
+    """Reads the store, chooses the cluster, and returns what to restore. Writes nothing.
 
-    Writes nothing. The arguments are the options of `aquifer metadata rebuild`.
+    The arguments are the options of `aquifer metadata rebuild`.
 
     Raises:
         UsageError: The options contradict each other.
@@ -153,11 +153,13 @@ async def plan(
     state = await metadata.describe_recovery()
     offline = not state.live_brokers
     with despite_outdated_database():
-        replaced = await read_topic_in_use(metadata) if offline and not segments_only else None
+        topic_to_retire = (
+            await read_topic_in_use(metadata) if offline and not segments_only else None
+        )
         holdings = await read_holdings(storage, topic, progress)
-        chosen = restore = None
+        dry_run = restore = None
         if not segments_only:
-            chosen = await plan_own_restore(
+            dry_run = await plan_own_restore(
                 metadata,
                 storage,
                 holdings,
@@ -165,20 +167,21 @@ async def plan(
                 wanted_id=cluster_id,
                 brokers=brokers,
             )
-            # Brokers that run on a current database need only the segments.
-            if chosen and (
-                offline or brokers or state.outdated or chosen.result.source == "manifest"
+            # Brokers that run on a current database need only the segments. The dry run then
+            # serves only to tell which topics belong to the cluster.
+            if dry_run and (
+                offline or brokers or state.outdated or dry_run.result.source == "manifest"
             ):
-                restore = chosen
+                restore = dry_run
         gaps = await _recorded_gaps(metadata, restore, state.cluster_id)
     return Plan(
         topic=topic,
         offline=offline,
         holdings=holdings,
-        segments=chosen.without_foreign(holdings.segments) if chosen else holdings.segments,
-        ownership=chosen.ownership if chosen else {},
+        segments=dry_run.without_foreign(holdings.segments) if dry_run else holdings.segments,
+        ownership=dry_run.ownership if dry_run else {},
         restore=restore,
-        metadata_topic=replaced,
+        metadata_topic=topic_to_retire,
         gaps=gaps,
         keep_stale=keep_stale,
     )
@@ -187,20 +190,20 @@ async def plan(
 async def _recorded_gaps(
     metadata: Metadata, restore: ClusterRestore | None, cluster_id: str
 ) -> RecordedGaps:
-    """Returns the gaps in the database.
+    """Returns the known gaps (lost offsets) by topic id and partition.
 
-    For restored coordinated partitions, the manifest adds its own and says which are accepted.
-    `cluster_id` is the database's.
+    They come from the database, whose cluster id is `cluster_id`. For a restored coordinated
+    partition, the manifest's gaps are added, and only the manifest says which gaps are accepted.
     """
-    # A new database has no gaps, and a snapshot would make it record a position.
-    is_new = restore is not None and restore.result.cluster_id != cluster_id
-    recorded = {} if is_new else gaps_by_partition(await metadata.snapshot())
+    # A new database has no gaps, and reading a snapshot would make it record a database position.
+    is_new_database = restore is not None and restore.result.cluster_id != cluster_id
+    recorded = {} if is_new_database else gaps_by_partition(await metadata.snapshot())
     gaps = dict[tuple[str, int], Sequence[Gap]](recorded)
     if restore:
         for log in (*restore.result.known_logs, *restore.result.trashed_logs):
             key = log.topic_id, log.partition
-            own = (gap for gap in recorded.get(key, ()) if not gap.accepted)
-            gaps[key] = [*map(gap_from_pb, (*log.accepted_gaps, *log.open_gaps)), *own]
+            open_in_database = (gap for gap in recorded.get(key, ()) if not gap.accepted)
+            gaps[key] = [*map(gap_from_pb, (*log.accepted_gaps, *log.open_gaps)), *open_in_database]
     return gaps
 
 
@@ -240,14 +243,24 @@ async def apply(clients: Clients, planned: Plan, progress: Progress = unobserved
 
 
 class _Run:
-    """One run of a rebuild. Each public method is a step, and the fields hold the results for later steps."""
+    """One run of a rebuild. Each public method is a step, and later steps use the earlier results.
+
+    Attributes:
+        _segments: The planned action for each stored segment, by partition. A partition's key is
+            its topic, topic id and number.
+        _lacking: The segments whose offsets belong to their log, but cannot be read.
+        _refused: The reason for each segment that metadata has rejected, by segment id.
+        _settled: The offsets that are no loss, because they were deleted or their loss was
+            accepted, by topic id and partition number.
+    """
 
     def __init__(self, clients: Clients, planned: Plan, progress: Progress) -> None:
         self._clients = clients
         self._metadata, self._storage = clients.metadata, clients.storage
         self._plan = planned
         self._progress = progress
-        # A restore that has run permits writes to the journal, so a copy runs and the plan keeps its dry run.
+        # A restore that has really run permits writes to the journal. This run therefore uses a
+        # copy, so that the plan's restore remains a dry run.
         self._restore = deepcopy(planned.restore)
         self._segments = spooled_plans()
         self._lacking: dict[PartitionKey, list[PlannedSegment]] = {}
@@ -270,7 +283,11 @@ class _Run:
             await set_state(self._metadata, topic, state_of(topic), TopicState.RETIRED)
 
     async def compare_segments(self, *, replaces_topic: bool) -> None:
-        """Finds the stored segments that the database lacks."""
+        """Plans an action for each stored segment by comparing it with the database.
+
+        With `replaces_topic`, partitions whose metadata is still in the metadata topic count as
+        empty.
+        """
         self._segments = await plan_segments(
             self._metadata,
             self._plan.segments,
@@ -326,14 +343,15 @@ class _Run:
             await complete_segment_rebuild(self._metadata, self._plan.holdings)
 
     async def rebuild_journal(self) -> None:
-        """Rebuilds the journal, as a dry run unless the cluster has been restored.
+        """Rebuilds the journal of the coordinated topics, as a dry run unless the cluster is restored.
 
-        Brokers and coordinators wait for its last write.
+        Brokers and coordinators do not start until the journal's last part is written.
         """
         if (restore := self._restore) is None or not restore.options.restores_journal:
             return
 
         async def list_again(topic: str) -> Iterator[Segment]:
+            """Returns a topic's usable segments from a new listing, and records any new ones."""
             stored = (await read_holdings(self._storage, topic, self._progress)).segments
             again = await plan_segments(
                 self._metadata,
@@ -358,9 +376,9 @@ class _Run:
         )
 
     async def find_settled(self) -> None:
-        """Excludes the offsets below each log start from the losses.
+        """Adds the offsets below each log start to `_settled`, so that they do not count as lost.
 
-        A bucket may have received only part of their deletion.
+        The bucket may have received only some of the deletions of their segments.
         """
         if not any(find_losses(self._segments[key]) for key in self._lacking):
             return
@@ -374,17 +392,18 @@ class _Run:
         self._settled = settled
 
     async def record_losses(self) -> None:
-        """Records the segments whose data may still arrive, and the gaps that fail the audit until then.
+        """Records the lost offsets as gaps, and adds the segments whose data may still arrive.
 
-        The journal has recorded its own gaps, and it decides which segments of its partitions it can do without.
+        The gaps fail the audit until that data arrives. For coordinated partitions, the journal's
+        rebuild has recorded its own gaps, and has decided which of such segments to await.
         """
-        losses, wanted = self._losses, self._journal.awaited if self._journal else set()
+        losses, awaited_by_journal = self._losses, self._journal.awaited if self._journal else set()
         awaited = {
             key: [
                 replace(segment, action=Action.FINISH if segment.has_row else Action.ADD)
                 for segment in segments
                 if segment.action is Action.AWAIT
-                and (key in losses or segment.metadata.segment_id.id in wanted)
+                and (key in losses or segment.metadata.segment_id.id in awaited_by_journal)
             ]
             for key, segments in self._lacking.items()
         }
@@ -421,6 +440,7 @@ class _Run:
 
     @property
     def _losses(self) -> dict[PartitionKey, list[range]]:
+        """The offsets of unreadable segments that are not settled, in uncoordinated partitions."""
         logs = self._journal.partitions if self._journal else ()
         coordinated = {(log.topic_id, log.partition) for log in logs}
         recovered = self._recovered
@@ -438,9 +458,10 @@ class _Run:
 
 
 def _recorded(planned: PlannedSegments, refused: Container[str]) -> Iterator[Segment]:
-    """Yields the segments that the journal's rebuild may rely on.
+    """Yields the segments that the journal's rebuild may rely on, except for `refused` ones.
 
-    A segment that is being deleted still shows where the log was, so it counts unless its replacement cannot be read.
+    A segment that is being deleted still shows where the log was, so it counts unless its
+    replacement cannot be read.
     """
     for segments in planned.values():
         losses = find_losses(segments)

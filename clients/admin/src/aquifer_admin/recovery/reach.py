@@ -51,31 +51,37 @@ def _reach(
     log: RebuiltLog | None,
     settled: Sequence[range],
 ) -> Reach:
-    """Finds one partition's reach, from its `log` in the journal if it is coordinated.
+    """Returns how far one partition can be read without a gap.
 
-    `settled` offsets were deleted or given up, and are no gaps.
+    A coordinated partition has a rebuilt `log`, which supplies its offsets and gaps. For any other
+    partition they come from `segments`. `settled` offsets were deleted or given up, and are no
+    gaps.
     """
     topic, topic_id, partition = key
     if log is None:
         gaps: Sequence[range] = without(find_gaps(segments), settled)
-        whole = range(segments[0].offsets.start, max(segment.offsets.stop for segment in segments))
+        all_offsets = range(
+            segments[0].offsets.start, max(segment.offsets.stop for segment in segments)
+        )
     else:
-        gaps, whole = log.gaps, range(log.start_offset, log.next_offset)
-    stop = gaps[0].start if gaps else whole.stop
-    has_records = bool(without([range(whole.start, stop)], settled))
+        gaps, all_offsets = log.gaps, range(log.start_offset, log.next_offset)
+    readable_end = gaps[0].start if gaps else all_offsets.stop
+    has_records = bool(without([range(all_offsets.start, readable_end)], settled))
     readable = [segment.metadata for segment in segments if segment.is_readable]
-    before = [segment.max_timestamp_ms for segment in readable if segment.end_offset < stop]
-    times = [segment.max_timestamp_ms for segment in readable]
+    times_before_gap = [
+        segment.max_timestamp_ms for segment in readable if segment.end_offset < readable_end
+    ]
+    all_times = [segment.max_timestamp_ms for segment in readable]
     if log is not None:
-        before.append(log.unbroken_ms)
-        times.append(log.newest_ms)
+        times_before_gap.append(log.unbroken_ms)
+        all_times.append(log.newest_ms)
     return Reach(
         topic=topic,
         topic_id=topic_id,
         partition=partition,
-        readable_until_offset=stop - 1 if has_records else None,
-        readable_until_ms=_latest(before) if has_records else None,
-        newest_ms=_latest(times),
+        readable_until_offset=readable_end - 1 if has_records else None,
+        readable_until_ms=_latest(times_before_gap) if has_records else None,
+        newest_ms=_latest(all_times),
         gaps=gaps,
     )
 

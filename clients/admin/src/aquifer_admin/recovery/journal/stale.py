@@ -1,8 +1,12 @@
-"""Decides what becomes of stored batches that the mirror lacks, although it has later ones.
+"""Decides what a rebuild does with overtaken batches.
 
-Their broker has probably failed before the commit. But it may have been cut off, and got through
-after the mirror's last round, so they may have been acknowledged. Such a batch is therefore left
-out only if it would undo a later write to a compacted topic.
+The mirror is the bucket's copy of the journal, which records the offsets of batches. A placed batch
+is one that the mirror has. An overtaken batch is in a WAL file and not in the mirror, although
+later batches of its log are placed. A term numbers the coordinators that have owned the journal.
+
+An overtaken batch's broker has probably failed before the commit. But the broker may have been cut
+off, and got through after the mirror's last round, so the batch may have been acknowledged. It is
+therefore left out only if it would undo a later write to a compacted topic.
 """
 
 from collections import defaultdict
@@ -50,7 +54,12 @@ class _Placed(NamedTuple):
 
 
 class StaleBatches:
-    """Judges the batches that the mirror lacks."""
+    """Judges the overtaken batches in the logs of one shard.
+
+    `_lacks_rounds` says that the shard's mirror is damaged, so that any batch may have been
+    committed. `_terms` has the shard's terms, and `_takeovers` the first WAL epoch of each
+    coordinator's term after the first.
+    """
 
     def __init__(
         self,
@@ -59,7 +68,7 @@ class StaleBatches:
         files: Mapping[WalFileId, WalFile],
         wal: StoredFiles,
     ) -> None:
-        """It judges the logs of the generation's shard. If that lacks rounds, any batch may have been committed."""
+        """Prepares to judge the logs of the shard whose mirror was read into `generation`."""
         self._lacks_rounds = bool(generation.damage)
         self._terms = first_epochs = generation.first_epochs
         self._spool = spool
@@ -69,48 +78,55 @@ class StaleBatches:
         self._takeovers = {term: first_epochs[term] for term in owners[1:]}
 
     async def judge(self, key: LogKey, *, is_compacted: bool) -> dict[Coordinates, Verdict]:
-        """Returns a verdict for each overtaken batch of a log. Only those of a compacted one are read."""
-        overtaken, needed = self._overtaken(key)
+        """Returns a verdict for each overtaken batch of a log, by its place in its WAL file.
+
+        Record keys are read only if the log `is_compacted`; otherwise every verdict is `APPEND`.
+        """
+        overtaken, producers_with_kept_batch = self._overtaken(key)
         verdicts: dict[Coordinates, Verdict] = {}
-        keys: dict[int, AbstractSet[bytes | None]] = {}
+        keys_by_offset: dict[int, AbstractSet[bytes | None]] = {}
         # A producer's later batch is refused without its earlier ones, so the last is judged first.
-        for batch, later in reversed(overtaken):
-            where, producer = coordinates_of(batch), (batch.producer_id, batch.producer_epoch)
-            own = await self._keys(batch) if is_compacted else frozenset()
+        for batch, overtakers in reversed(overtaken):
+            coordinates, producer = coordinates_of(batch), (batch.producer_id, batch.producer_epoch)
+            batch_keys = await self._keys(batch) if is_compacted else frozenset()
             overwritten: set[bytes | None] = set()
-            if own:
-                for newer in later:
-                    if (offset := newer.batch.base_offset) not in keys:
-                        keys[offset] = await self._keys(newer.batch) - {None}
-                    overwritten |= own & keys[offset]
-            is_superseded = bool(own) and overwritten == own
-            is_spare = is_superseded or (
+            if batch_keys:
+                for newer in overtakers:
+                    if (offset := newer.batch.base_offset) not in keys_by_offset:
+                        keys_by_offset[offset] = await self._keys(newer.batch) - {None}
+                    overwritten |= batch_keys & keys_by_offset[offset]
+            is_superseded = bool(batch_keys) and overwritten == batch_keys
+            can_leave_out = is_superseded or (
                 not self._lacks_rounds
-                and any(_is_restart(other.file, where.file) for other in later)
+                and any(_is_restart(other.file, coordinates.file) for other in overtakers)
             )
             if not overwritten:
-                verdicts[where] = Verdict.APPEND
-            elif not is_spare or producer in needed:
-                verdicts[where] = Verdict.OVERWRITE
+                verdicts[coordinates] = Verdict.APPEND
+            elif not can_leave_out or producer in producers_with_kept_batch:
+                verdicts[coordinates] = Verdict.OVERWRITE
             else:
-                verdicts[where] = Verdict.SUPERSEDED if is_superseded else Verdict.LEAVE_OUT
-            if batch.producer_id >= 0 and not is_spare:
-                needed.add(producer)
+                verdicts[coordinates] = Verdict.SUPERSEDED if is_superseded else Verdict.LEAVE_OUT
+            if batch.producer_id >= 0 and not can_leave_out:
+                producers_with_kept_batch.add(producer)
         return verdicts
 
     def _overtaken(
         self, key: LogKey
     ) -> tuple[list[tuple[RecordBatch, list[_Placed]]], set[tuple[int, int]]]:
-        """Returns each overtaken batch with the batches that passed it, and the producer ids and
-        epochs of the remaining batches.
+        """Finds the overtaken batches among those of a log that the mirror lacks.
+
+        Returns:
+            Each overtaken batch with the placed batches that overtook it, and the producer ids and
+                epochs of the batches that were not overtaken.
         """
-        stored = (RecordBatch(batch.placeholder) for batch in self._spool.undecided(key))
-        oldest = min((coordinates_of(batch).file.epoch for batch in stored), default=None)
-        if oldest is None or not (placed := list(self._placed(key, oldest))):
+        unplaced = (RecordBatch(batch.placeholder) for batch in self._spool.undecided(key))
+        oldest_epoch = min((coordinates_of(batch).file.epoch for batch in unplaced), default=None)
+        if oldest_epoch is None or not (placed := list(self._placed(key, oldest_epoch))):
             return [], set()
 
         @lru_cache(maxsize=_CACHED_FILES)
         def newer_than(file: WalFileId) -> list[_Placed]:
+            # One broker process numbers its files. Files of different ones are ordered by time.
             time_ms = self._files[file].created_ms
             return [
                 other
@@ -126,50 +142,60 @@ class StaleBatches:
         overtaken, producers = [], set()
         for undecided in self._spool.undecided(key):
             file = coordinates_of(batch := RecordBatch(undecided.placeholder)).file
-            if later := [
+            if overtakers := [
                 newer for newer in newer_than(file) if self._has_overtaken(newer, file, batch)
             ]:
-                overtaken.append((batch, later))
+                overtaken.append((batch, overtakers))
             elif batch.producer_id >= 0:
                 producers.add((batch.producer_id, batch.producer_epoch))
         return overtaken, producers
 
     def _placed(self, key: LogKey, wal_epoch: int) -> Iterator[_Placed]:
-        """The mirrored batches from a WAL epoch on. Those of a transaction count once it is committed."""
-        undecided: defaultdict[int, list[_Placed]] = defaultdict(list)
+        """Yields a log's placed batches whose files are of `wal_epoch` or later.
+
+        A transactional batch is yielded only if its transaction committed, according to its marker
+        or to another shard's notice of that marker.
+        """
+        open_transactions: defaultdict[int, list[_Placed]] = defaultdict(list)
         for term, entry in self._spool.entries_with_terms(key):
             if entry[0] == Kind.MARKER:
-                ended = undecided.pop((marker := Marker.decode(entry)).producer_id, ())
+                ended = open_transactions.pop((marker := Marker.decode(entry)).producer_id, ())
                 yield from ended if marker.commit else ()
             elif (file := coordinates_of(batch := batch_of(entry)).file).epoch >= wal_epoch:
                 if batch.is_transactional:
-                    undecided[batch.producer_id].append(_Placed(term, file, batch))
+                    open_transactions[batch.producer_id].append(_Placed(term, file, batch))
                 else:
                     yield _Placed(term, file, batch)
-        if undecided:
+        if open_transactions:
             for notice in self._spool.notices(key):
-                batches = undecided.get(notice.producer_id)
+                batches = open_transactions.get(notice.producer_id)
                 if batches and notice.commit and batches[0].batch.base_offset < notice.end_offset:
-                    yield from undecided.pop(notice.producer_id)
+                    yield from open_transactions.pop(notice.producer_id)
 
     def _has_overtaken(self, placed: _Placed, file: WalFileId, batch: RecordBatch) -> bool:
-        """Whether `batch` would have been committed before `placed` if its broker had still been trying."""
-        term, other = placed.term, placed.file
-        if other.epoch < file.epoch:
+        """Whether `placed` overtook `batch`, which is in the older WAL file `file`.
+
+        That means that `batch` would have been committed first if its broker had still been trying.
+        """
+        term, placed_file = placed.term, placed.file
+        if placed_file.epoch < file.epoch:
             return False
-        is_later_owner = file.epoch <= self._takeovers.get(term, -1)
-        lead_ms = self._files[other].created_ms - self._files[file].created_ms
-        # A copy of the bucket may have times of its own, so they are never the only evidence.
-        is_late = lead_ms >= _SILENCE_MS and (
-            other.epoch > file.epoch
+        placed_after_takeover = file.epoch <= self._takeovers.get(term, -1)
+        lead_ms = self._files[placed_file].created_ms - self._files[file].created_ms
+        # A copy of the bucket may have new creation times, so those are never the only evidence.
+        placed_much_later = lead_ms >= _SILENCE_MS and (
+            placed_file.epoch > file.epoch
             or placed.batch.max_timestamp_ms - batch.max_timestamp_ms >= _SILENCE_MS
         )
-        if writer_of(other) == writer_of(file):
-            return is_later_owner or is_late or self._lacks_rounds
+        if writer_of(placed_file) == writer_of(file):
+            return placed_after_takeover or placed_much_later or self._lacks_rounds
         if self._lacks_rounds and placed.batch.max_timestamp_ms > batch.max_timestamp_ms:
             return True
-        is_absent = is_later_owner and self._last_terms.get(writer_of(file), 0) < term
-        return is_late or is_absent or _is_restart(other, file)
+        # The batch's broker process has committed nothing in or after the term of `placed`.
+        writer_never_returned = (
+            placed_after_takeover and self._last_terms.get(writer_of(file), 0) < term
+        )
+        return placed_much_later or writer_never_returned or _is_restart(placed_file, file)
 
     async def _keys(self, placeholder: RecordBatch) -> AbstractSet[bytes | None]:
         """Returns the record keys of a batch; none if it cannot be read."""

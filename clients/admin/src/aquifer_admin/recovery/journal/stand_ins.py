@@ -1,5 +1,7 @@
-"""Stores batches of segments in new WAL files, so that the journal can serve them although their
-own files are missing.
+"""Copies batches from segments into new WAL files, called stand-ins, during a rebuild.
+
+A journal entry points to its batch in a WAL file. Stand-ins let the journal serve batches whose
+original files are missing.
 """
 
 import hashlib
@@ -33,9 +35,10 @@ class _Planned(NamedTuple):
 
 
 class StandIns:
-    """The new files of one log.
+    """The stand-in WAL files of one log.
 
-    They count as stored once they are planned, and `store` writes those that the log uses.
+    A file is added to the listing of WAL files as soon as it is planned, and `store` writes only
+    the files that the log uses.
     """
 
     def __init__(
@@ -49,8 +52,9 @@ class StandIns:
         self._size_bytes = 0
 
     def plan(self, segment: Segment, batches: Sequence[RecordBatch]) -> list[bytes] | None:
-        """Returns the entries that name some batches of a segment in a new file; None if the log
-        would need too much.
+        """Plans a file with some batches of a segment, and returns journal entries that point into it.
+
+        Returns None once the log's stand-ins would exceed `MAX_BYTES`.
         """
         size_bytes = sum(batch.size_bytes for batch in batches)
         self._size_bytes += size_bytes
@@ -66,9 +70,10 @@ class StandIns:
         return entries
 
     async def store(self, offset: int) -> None:
-        """Writes the files of the batches from an offset on, unless this is a dry run.
+        """Writes the planned files that have a batch at or after `offset`, unless this is a dry run.
 
-        It reads them again, to bound the memory.
+        The batches are read from their segments again, to bound the memory. A file's name is a
+        digest of its content, so another name means that the segment has changed.
         """
         if self._is_dry:
             return

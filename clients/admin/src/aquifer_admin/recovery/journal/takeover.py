@@ -1,8 +1,12 @@
-"""Lets the journal take over before a gap between segments, although the mirror has holes.
+"""Lets the journal take over a log before a gap between its segments, during a rebuild.
 
-A log has one tiered part, so the journal can put stored batches into a gap only if it also serves
-every later segment. Those segments tell the offsets that the mirror has lost, and supply the
-batches whose WAL files are missing.
+A log has one tiered part, which is in segments, followed by the journal's entries. An entry is an
+encoded transaction marker, or a placeholder that points to a batch in a WAL file. The mirror, the
+journal's copy in the bucket, may have holes. An undecided batch is in a WAL file, but has no entry.
+
+The journal can put batches into a gap between segments only if it also serves every later segment.
+Those segments supply the offsets that the mirror has lost, and the batches whose WAL files are
+missing. Such batches are copied into new WAL files, called stand-ins.
 """
 
 from collections import defaultdict
@@ -43,52 +47,63 @@ async def take_over(
     *,
     stand_ins: StandIns | None,
 ) -> tuple[TieredPart, ProducerState] | None:
-    """Returns the tiered part that ends at a gap, with its producers, if the log then has more
-    records than with the usual one.
+    """Looks for a gap between segments at which the journal should take over the log.
 
-    A rehearsal has no `stand_ins`, because it cannot write to the store.
+    A gap qualifies if the log then has more records than with the `usual` tiered part, and loses
+    nothing. The search adds entries to the log's spool.
+
+    Args:
+        producers: The producer state at the end of the `usual` part.
+        stand_ins: None in a rehearsal, which cannot write to the store.
+
+    Returns:
+        The tiered part that ends at the first such gap, with its producer state, or None.
     """
     for gap in without(usual.gaps, log.evidence.accepted):
         if not await _serves_later_segments(storage, wal, log, gap, stand_ins):
             continue
-        earlier = log.bounded(log.tiered(until=gap.start))
+        shorter_part = log.bounded(log.tiered(until=gap.start))
         try:
-            before = await read_producers(storage, earlier)
+            producers_at_gap = await read_producers(storage, shorter_part)
         except CorruptDataError, RemoteResourceNotFoundError:
             continue
         _place_remembered(log, gap, producers)
-        held = _offsets_of(_later_segments(log, gap.start))
+        later_offsets = _offsets_of(_later_segments(log, gap.start))
         entries = log.spool.entries(log.key, gap.start)
-        tiered = {entry for entry in entries if any(offset_of(entry) in each for each in held)}
-        result = _Result.of(log, earlier, before, usual.end_offset)
-        if result.improves_on(_Result.of(log, usual, producers, usual.end_offset), tiered):
+        later_entries = {
+            entry
+            for entry in entries
+            if any(offset_of(entry) in offsets for offsets in later_offsets)
+        }
+        result = _Result.of(log, shorter_part, producers_at_gap, usual.end_offset)
+        if result.improves_on(_Result.of(log, usual, producers, usual.end_offset), later_entries):
             if stand_ins:
                 await stand_ins.store(gap.start)
-            return _with_leading_gap(log, earlier, before), before
+            return _with_leading_gap(log, shorter_part, producers_at_gap), producers_at_gap
     return None
 
 
 def _with_leading_gap(log: LogSources, part: TieredPart, producers: ProducerState) -> TieredPart:
-    """Leaves the start of a gap to the tiered part if the journal lacks it, as it does once the
-    oldest WAL files are deleted.
+    """Returns `part`, extended over the start of the gap if the journal has no entries for that.
 
-    Brokers would otherwise tier those offsets as empty, and the missing segment could no longer
-    fill them. They restart after a gap without any producer, so no transaction may be open there.
+    The journal lacks them once the oldest WAL files are deleted. Brokers would otherwise tier those
+    offsets as empty, and the missing segment could not fill them later. After such a gap brokers
+    restart without any producer state, so the part is not extended if a transaction is open.
     """
-    first = batch_of(next(log.replay(part, deepcopy(producers))[1]))
-    if first.base_offset <= part.released_offset or any(producers.open_transactions()):
+    first_replayed = batch_of(next(log.replay(part, deepcopy(producers))[1]))
+    if first_replayed.base_offset <= part.released_offset or any(producers.open_transactions()):
         return part
-    resumed_at = LeaderEpochEntry(first.partition_leader_epoch, first.base_offset)
+    resumed_at = LeaderEpochEntry(first_replayed.partition_leader_epoch, first_replayed.base_offset)
     return replace(part, resumed_at=resumed_at)
 
 
 class _Result(NamedTuple):
-    """What a replay makes of a log. Its *tail* follows the last segment.
+    """The outcome of a trial replay of a log. The log's *tail* is what follows its last segment.
 
     Attributes:
         head: The entries before the tail.
         batches: The readable batches of the tail.
-        outcomes: The markers of the tail, by producer id and whether they commit.
+        outcomes: The producer id of each marker in the tail, and whether the marker commits.
         undecided: The producers whose transactions stay open, each with its first offset.
     """
 
@@ -99,6 +114,10 @@ class _Result(NamedTuple):
 
     @classmethod
     def of(cls, log: LogSources, part: TieredPart, producers: ProducerState, tail: int) -> Self:
+        """Replays the log after `part`, without changing `producers`. The tail begins at `tail`.
+
+        Batches whose WAL files are missing are omitted.
+        """
         replay, entries = log.replay(part, deepcopy(producers))
         result = cls(set(), [], [], set())
         for entry in entries:
@@ -116,12 +135,11 @@ class _Result(NamedTuple):
         return result
 
     def improves_on(self, usual: Self, tiered: set[bytes]) -> bool:
-        """Whether it has batches in a gap, and changes nothing else.
+        """Whether this replay puts batches into a gap, and is otherwise no worse than the `usual` one.
 
-        `tiered` are the entries of the segments after the gap.
-
-        A hole may hide the abort of a transaction, so a replay across it can turn a commit into an
-        abort, or leave the outcome open.
+        `tiered` holds the entries of the segments after the gap, which must all survive. The
+        transactions are compared because a hole may hide an abort, so a replay across it can turn a
+        commit into an abort, or leave the outcome open.
         """
         filled = {coordinates_of(batch_of(e)) for e in self.head - tiered if e[0] == Kind.BATCH}
         return (
@@ -134,24 +152,29 @@ class _Result(NamedTuple):
 
 
 def _place_remembered(log: LogSources, gap: range, producers: ProducerState) -> None:
-    """Adds the entries of a gap's batches whose offsets the last segment remembers.
+    """Adds entries for the undecided batches in a gap whose offsets `producers` remembers.
 
-    No later batch may prove that they were committed.
+    The last segment's producer state has the offsets of each producer's latest batches. That may be
+    the only proof of their commit, since their producer may have no later batch.
     """
-    for stored in list(log.spool.undecided(log.key)):
-        batch = RecordBatch(stored.placeholder)
+    for undecided in list(log.spool.undecided(log.key)):
+        batch = RecordBatch(undecided.placeholder)
         producer = producers.peek(batch.producer_id)
         sequences = batch.base_sequence, batch.last_sequence
-        known = producer.find_duplicate(batch.producer_epoch, *sequences) if producer else None
-        if known is None or known.first_offset not in gap:
+        remembered = producer.find_duplicate(batch.producer_epoch, *sequences) if producer else None
+        if remembered is None or remembered.first_offset not in gap:
             continue
-        following = batch_of(next(log.spool.entries(log.key, known.first_offset)))
-        if following.base_offset > known.last_offset:
-            is_set = log.evidence.log_append_time
-            is_stamped = _has_append_time(following) if is_set is None else is_set
-            time_ms = stored.time_ms if is_stamped else None
+        following = batch_of(next(log.spool.entries(log.key, remembered.first_offset)))
+        if following.base_offset > remembered.last_offset:
+            configured_append_time = log.evidence.log_append_time
+            has_append_time = (
+                _has_append_time(following)
+                if configured_append_time is None
+                else configured_append_time
+            )
+            time_ms = undecided.time_ms if has_append_time else None
             epoch = following.partition_leader_epoch
-            entry = placed_entry(stored.placeholder, known.first_offset, epoch, time_ms)
+            entry = placed_entry(undecided.placeholder, remembered.first_offset, epoch, time_ms)
             log.spool.add_entries(0, [(log.key, entry)])
 
 
@@ -167,7 +190,11 @@ def _offsets_of(segments: Iterable[Segment]) -> list[range]:
 async def _serves_later_segments(
     storage: Storage, wal: StoredFiles, log: LogSources, gap: range, stand_ins: StandIns | None
 ) -> bool:
-    """Completes the journal from the segments after a gap, and returns whether it can take their place."""
+    """Adds entries for the segments after a gap, and returns whether the journal can replace them.
+
+    It cannot if no segment follows the gap, or if a finished segment at or after the gap is
+    unreadable.
+    """
     later = _later_segments(log, gap.start)
     if not later or any(each.is_finished and each.offsets.stop > gap.start for each in log.lacking):
         return False
@@ -179,11 +206,16 @@ async def _serves_later_segments(
 
 
 def _is_worth_filling(log: LogSources, gap: range, next_copied_ms: int, decided_ms: int) -> bool:
-    """Whether the journal has enough of a gap to justify new WAL files.
+    """Whether the journal has enough of a gap's records to justify stand-in files.
 
-    Once a part of a gap is tiered again, its own segment can no longer fill what follows that part.
-    An old one has lost its WAL files to regular deletions, and its segment is likely to return from
-    a backup, so a part of it is not enough.
+    Once a part of a gap is tiered again, the missing segment cannot fill what follows that part. An
+    old gap has lost its WAL files to regular deletions, and its segment is likely to return from a
+    backup, so the journal must have all of it. For a recent gap, any batch is enough.
+
+    Args:
+        next_copied_ms: When the segment after the gap was copied.
+        decided_ms: The WAL epoch, a time, up to which all batches are decided. A gap is old if the
+            next segment was copied by then.
     """
     if next_copied_ms <= decided_ms:
         return not log.unserved(gap)
@@ -197,25 +229,35 @@ async def _restore_entries(
     segments: Sequence[Segment],
     stand_ins: StandIns | None,
 ) -> None:
-    """Adds the entries of ordered segments that the journal cannot serve, up to the first batch for
-    which there can be no WAL file.
+    """Adds an entry for each batch of the ordered `segments` that the journal cannot serve yet.
+
+    The entry is a marker, or points to the same batch in a WAL file, or else to a new stand-in. The
+    work stops at the first batches for which no stand-in is possible.
     """
-    stored: defaultdict[tuple[int, ...], list[bytes]] = defaultdict(list)
+    placeholders_by_likeness: defaultdict[tuple[int, ...], list[bytes]] = defaultdict(list)
     for undecided in log.spool.undecided(log.key):
-        stored[_likeness(RecordBatch(undecided.placeholder))].append(undecided.placeholder)
+        placeholders_by_likeness[_likeness(RecordBatch(undecided.placeholder))].append(
+            undecided.placeholder
+        )
     async with aclosing(_unserved_pages(storage, log, segments)) as pages:
         async for segment, page in pages:
-            lacking = []
+            without_file = []
             for batch in page:
-                if entry := _marker(batch) or await _take(wal, stored[_likeness(batch)], batch):
+                if entry := _marker(batch) or await _take(
+                    wal, placeholders_by_likeness[_likeness(batch)], batch
+                ):
                     log.spool.put_entry(log.key, entry)
                 else:
-                    lacking.append(batch)
-            if not lacking:
+                    without_file.append(batch)
+            if not without_file:
                 continue
             # A rewrite may have changed the batches, or left offsets out.
-            is_original = not (segment.rewrite.generation or any(e.is_control for e in lacking))
-            if not (stand_ins and is_original and (entries := stand_ins.plan(segment, lacking))):
+            is_original = not (
+                segment.rewrite.generation or any(each.is_control for each in without_file)
+            )
+            if not (
+                stand_ins and is_original and (entries := stand_ins.plan(segment, without_file))
+            ):
                 return
             for entry in entries:
                 log.spool.put_entry(log.key, entry)
@@ -242,6 +284,7 @@ def _has_append_time(batch: RecordBatch) -> bool:
 
 
 def _marker(batch: RecordBatch) -> bytes | None:
+    """Returns the journal entry for a batch that is a transaction marker, and otherwise None."""
     if (marker := marker_of(batch)) is None:
         return None
     return Marker(
@@ -256,7 +299,11 @@ def _marker(batch: RecordBatch) -> bytes | None:
 
 
 async def _take(wal: StoredFiles, placeholders: list[bytes], batch: RecordBatch) -> bytes | None:
-    """Removes the placeholder whose stored bytes yield exactly this batch, and returns its entry."""
+    """Finds the placeholder that points to exactly this batch, and returns its journal entry.
+
+    Each candidate's bytes are read from its WAL file and compared. The match is removed from
+    `placeholders`. Returns None if none matches.
+    """
     time_ms = batch.max_timestamp_ms if _has_append_time(batch) else None
     for placeholder in placeholders:
         entry = placed_entry(placeholder, batch.base_offset, batch.partition_leader_epoch, time_ms)

@@ -1,4 +1,8 @@
-"""Finds where a partition's tiered segments end and its journal takes over."""
+"""Finds, for a rebuild, where a partition's tiered segments end and its journal takes over.
+
+The log of a coordinated partition is a tiered part, which is in segments, followed by the journal's
+entries, which point to batches in WAL files.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -16,17 +20,18 @@ Segment = segment_pb2.RemoteLogSegmentMetadata
 
 @dataclass(slots=True)
 class TieredPart:
-    """The segments that a log continues.
+    """The part of a log that is in segments, and that the journal continues.
 
     Attributes:
         start_offset: The log start offset.
         kept_offset: The first of the deleted records that were not tiered yet, and that the journal
             keeps for the trash.
-        last: The last segment. It may end below the start, and then serves only for its producers.
+        last: The last segment. It may end below the start, and then only supplies the producer
+            state.
         gaps: Offsets that are neither deleted, nor in a segment or the journal.
-        awaited: The segments that it includes although their data has not arrived.
+        awaited: The segments that the part includes although their data has not arrived.
         resumed_at: The leader epoch and offset of the journal's first entry, if a gap precedes that
-            and belongs to this part.
+            entry and belongs to this part.
     """
 
     start_offset: int
@@ -52,7 +57,7 @@ class TieredPart:
 
     @property
     def released_epoch(self) -> int:
-        """Leader epoch of the record before it; -1 if that is deleted."""
+        """The leader epoch of the record before `released_offset`; -1 if that record is deleted."""
         if self.resumed_at:
             return self.resumed_at.epoch
         if self.last is None or self.end_offset <= self.start_offset:
@@ -64,10 +69,11 @@ class TieredPart:
 def find_tiered_part(
     segments: Iterable[Segment], start_offset: int, has_journal: Callable[[range], bool]
 ) -> TieredPart:
-    """Finds the segments that the log continues.
+    """Returns the tiered part that a log's segments form.
 
-    Segments are uploaded concurrently, so one can be stored without its predecessor. If possible,
-    the journal then takes over before it.
+    Segments are uploaded concurrently, so one can be stored without its predecessor. If the journal
+    can serve everything from such a gap to the end of the last segment, the part ends at the gap.
+    Otherwise the gap is recorded in the part.
 
     Args:
         start_offset: Earlier records are known to be deleted.
@@ -93,18 +99,24 @@ def with_awaited(
     has_journal: Callable[[range], bool],
     has_any: Callable[[range], bool],
 ) -> TieredPart:
-    """Like `find_tiered_part`, but keeps the place of a segment without data if the journal has
-    nothing to put there.
+    """Returns the tiered part of a log, with places reserved for segments whose data is missing.
 
-    Its records can then be read as soon as it arrives. `has_any` tells whether the journal can
-    serve any of these offsets.
+    The records of such an awaited segment can be read as soon as its data arrives. A segment of
+    `lacking` is awaited if metadata already serves it, if it lies within the part, or if it
+    continues the part and the journal has nothing at its offsets.
+
+    Args:
+        segments: The readable segments.
+        start_offset: Earlier records are known to be deleted.
+        has_journal: Whether the journal can serve all these offsets.
+        has_any: Whether the journal can serve any of these offsets.
     """
     part = find_tiered_part(segments, start_offset, has_journal)
     awaited, reached = [], part.released_offset
     for planned in sorted(lacking, key=lambda planned: planned.offsets.start):
         offsets = planned.offsets
-        is_next = offsets.start <= reached and not has_any(offsets)
-        fits = planned.action is Action.AWAIT and (offsets.stop <= reached or is_next)
+        continues_part = offsets.start <= reached and not has_any(offsets)
+        fits = planned.action is Action.AWAIT and (offsets.stop <= reached or continues_part)
         if offsets.stop > start_offset and (fits or planned.is_finished):
             awaited.append(planned)
             reached = max(reached, offsets.stop)
@@ -114,21 +126,23 @@ def with_awaited(
         [*segments, *(planned.metadata for planned in awaited)], start_offset, lambda _: False
     )
     part.awaited = [planned.metadata for planned in awaited]
-    held = (range(segment.start_offset, segment.end_offset + 1) for segment in segments)
-    part.gaps = without([range(start_offset, part.released_offset)], held)
+    readable_offsets = (range(segment.start_offset, segment.end_offset + 1) for segment in segments)
+    part.gaps = without([range(start_offset, part.released_offset)], readable_offsets)
     return part
 
 
 def _without_abandoned(segments: Sequence[Segment]) -> list[Segment]:
-    """Drops segments that a leader copied before a conversion and a later leader gave up.
+    """Drops segments that a leader copied before a conversion and that a later leader gave up.
 
-    They must not displace the journal's records.
+    Such a segment has an older leader epoch than the newest segment, but ends at or after it. It
+    must not displace the journal's records.
     """
-    epoch, end_offset = max(map(_last_epoch_and_offset, segments), default=(0, 0))
+    newest_epoch, newest_end_offset = max(map(_last_epoch_and_offset, segments), default=(0, 0))
     return [
         segment
         for segment in segments
-        if _last_epoch_and_offset(segment)[0] == epoch or segment.end_offset < end_offset
+        if _last_epoch_and_offset(segment)[0] == newest_epoch
+        or segment.end_offset < newest_end_offset
     ]
 
 
@@ -137,11 +151,13 @@ def _last_epoch_and_offset(segment: Segment) -> tuple[int, int]:
 
 
 async def read_producers(storage: Storage, part: TieredPart) -> ProducerState:
-    """The producers where the journal takes over; none if no segment reaches that far.
+    """Returns the producer state where the journal takes over, from the last segment's snapshot.
+
+    The state is empty if no segment reaches that far.
 
     Raises:
         RemoteResourceNotFoundError: The segment or its snapshot does not exist.
-        CorruptDataError: It is corrupt.
+        CorruptDataError: The segment or its snapshot is corrupt.
     """
     if (segment := part.last) is None or part.end_offset < part.released_offset:
         return ProducerState()

@@ -1,4 +1,4 @@
-"""Reads the WAL files whose batches the mirror may lack."""
+"""Reads the WAL files whose batches may be missing from the journal's mirror in the bucket."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -18,28 +18,33 @@ def writer_of(file: WalFileId) -> tuple[int, int]:
 
 
 def in_order_of_arrival(files: Iterable[WalFile]) -> list[WalFile]:
-    """Sorts files by the store's clock.
+    """Returns WAL files sorted by the time at which the store received them.
 
-    One broker's uploads overlap, so its files keep the order in which it filled them.
-
-    A file that was stored under both of its names has arrived with the earlier one.
+    One broker's uploads overlap, so each file counts as no older than the broker's previous file.
+    That keeps the order in which the broker filled them. A file whose upload was repeated has two
+    names, which share `previous_original`, and both get the earlier time.
     """
-    placed = []
-    writer, original, time_ms = None, None, 0
+    timed_files = []
+    previous_writer, previous_original, arrival_ms = None, None, 0
     for file in sorted(
         files, key=lambda file: (writer_of(file.id), file.id.original, file.created_ms)
     ):
-        if file.id.original != original:
-            time_ms = max(time_ms if writer_of(file.id) == writer else 0, file.created_ms)
-        writer, original = writer_of(file.id), file.id.original
-        placed.append((time_ms, file))
-    return [file for _, file in sorted(placed, key=lambda pair: pair[0])]
+        if file.id.original != previous_original:
+            arrival_ms = max(
+                arrival_ms if writer_of(file.id) == previous_writer else 0, file.created_ms
+            )
+        previous_writer, previous_original = writer_of(file.id), file.id.original
+        timed_files.append((arrival_ms, file))
+    return [file for _, file in sorted(timed_files, key=lambda pair: pair[0])]
 
 
 async def read_sections(
     storage: Storage, cluster_id: str, file: WalFile, damage: list[str]
 ) -> Sequence[pb.SectionBatches]:
-    """A file's sections. If it cannot be read there are none, and `damage` gets the reason."""
+    """Returns a WAL file's sections, each with the placeholders of one partition's batches.
+
+    If the file is missing or corrupt, appends the reason to `damage` and returns no sections.
+    """
     listing = storage.list_wal_batches.within(max(storage.timeout_s, _MIN_TIMEOUT_S))
     try:
         pages = await listing(cluster_id=cluster_id, name=str(file.id))

@@ -1,4 +1,9 @@
-"""Writes a new generation of the journal, to the mirror and to the database."""
+"""Writes a new generation of the journal, to the database and to its mirror in the bucket.
+
+An entry is one encoded record of the journal, such as a batch's placeholder or a marker. A round is
+a numbered group of entries, and a head is the sequence number and hash of a shard's last round. The
+floor is the newest WAL epoch whose files can get no more commits.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
@@ -26,9 +31,10 @@ _MIN_TIMEOUT_S: Final = 300.0
 class GenerationWriter:
     """Writes a generation in parts, one shard after the other.
 
-    It repeats every entry that is not tiered, so it needs no earlier generation.
-
-    Nothing uses what is written before `finish`, and a later writer replaces it.
+    Each part is one round in the mirror, whose entries collect in `_body`, and one request to the
+    metadata service, `_part`. The generation repeats every entry that is not tiered, so it needs no
+    earlier generation. Nothing uses what is written before `finish`, and a later writer replaces
+    it.
     """
 
     def __init__(
@@ -40,9 +46,12 @@ class GenerationWriter:
         generation: int,
         floor: int,
     ) -> None:
-        """A rehearsal has no `mirror` to write.
+        """Starts the generation at the first shard, without writing anything.
 
-        `version` is the restore's, and `floor` no lower than any stored file's epoch.
+        Args:
+            mirror: None in a rehearsal, which must not write to the bucket.
+            version: The metadata version that the cluster's restore returned.
+            floor: No lower than the WAL epoch of any stored file.
         """
         self._metadata = metadata
         self._mirror = mirror
@@ -54,7 +63,10 @@ class GenerationWriter:
         self._start_part()
 
     async def begin_shard(self, shard: int) -> None:
-        """Ends the shard before, and directs the next logs to this one. The first shard must come last."""
+        """Ends the previous shard with its floor, and directs the following logs to `shard`.
+
+        The logs of `FIRST_SHARD` must come last, because `finish` ends that shard.
+        """
         if shard == self._shard:
             return
         if self._shard != FIRST_SHARD:
@@ -65,14 +77,16 @@ class GenerationWriter:
         self._start_part()
 
     async def add_entries(self, key: LogKey, start_offset: int, entries: Iterator[bytes]) -> None:
-        """Adds a log's batches and markers, which continue it at an offset."""
+        """Adds a log's batches and markers from `start_offset` on, in chunks of `_CHUNK_ENTRIES`."""
         while page := list(islice(entries, _CHUNK_ENTRIES)):
             end_offset, wal_epoch = batch_of(page[-1]).next_offset, self._floor + 1
             files = (
                 coordinates_of(batch_of(entry)).file for entry in page if entry[0] == Kind.BATCH
             )
-            oldest = min((file.epoch for file in files), default=wal_epoch)
-            chunk = Chunk(key, start_offset, end_offset, oldest, wal_epoch, b"".join(page))
+            oldest_wal_epoch = min((file.epoch for file in files), default=wal_epoch)
+            chunk = Chunk(
+                key, start_offset, end_offset, oldest_wal_epoch, wal_epoch, b"".join(page)
+            )
             await self._add(key, page, size_bytes=len(chunk.entries))
             self._part.chunks.append(chunk_to_pb(chunk))
             start_offset = end_offset
@@ -80,7 +94,11 @@ class GenerationWriter:
     async def add_log(
         self, log: StoredLog, topic: str, rewind_offset: int, gaps: Sequence[range] = ()
     ) -> None:
-        """Adds a log's state after its entries."""
+        """Adds a log's bounds, gaps and producer snapshot. Call it after adding the log's entries.
+
+        The snapshot is sent in pieces, and an empty one as a single piece. `rewind_offset` is the
+        offset from which restored group offsets may be invalid.
+        """
         for position in range(0, len(log.producers) or 1, _PART_BYTES):
             piece = log._replace(producers=log.producers[position : position + _PART_BYTES])
             message = pb.RestoredLog(
@@ -94,9 +112,10 @@ class GenerationWriter:
             self._part.logs.append(message)
 
     async def finish(self, read_files: pb.ReadWalFiles, *, seal: bool) -> None:
-        """Hands the journal to the coordinators.
+        """Writes the last part, which hands the journal to the coordinators.
 
-        Without a `seal`, a repeat of the rebuild may still replace the generation.
+        `read_files` names the WAL files that the rebuild has read. Without `seal`, a repeat of the
+        rebuild may still replace the generation.
         """
         await self.begin_shard(FIRST_SHARD)
         self._body += (NO_LOG, encode_floor(self._floor))
@@ -111,6 +130,10 @@ class GenerationWriter:
         self._size_bytes += size_bytes
 
     async def _write(self, term: int, *, is_last: bool) -> None:
+        """Writes the current part to the mirror and then to the database, and starts the next part.
+
+        The last part also carries the head of every shard.
+        """
         written = Round.after(self._head, term, self._floor + 1, b"".join(self._body))
         self._head = written.head
         if self._mirror is not None:
