@@ -1,4 +1,8 @@
-"""Reads what the store holds, and compares it with the metadata of remote segments."""
+"""Lists the segments in the store, and compares them with the database for a rebuild.
+
+The lists are spooled: they are kept in a temporary file. A partition's key is its topic, topic id
+and number. A segment's owner is the cluster that wrote it.
+"""
 
 import time
 from collections import defaultdict
@@ -59,7 +63,10 @@ class Holdings:
 
 
 async def read_holdings(storage: Storage, topic: str | None, progress: Progress) -> Holdings:
-    """Every segment of the store, or of one topic name; corrupt manifests do not hide the others."""
+    """Lists every segment in the store, or those of one topic name, with their owners.
+
+    Corrupt manifests are reported in the result's `damage`, and do not hide the other segments.
+    """
     advance = progress("reading manifests", None)
     segments, unspooled = spooled_stored(), list[segment_pb2.StoredSegment]()
     owners: defaultdict[str, set[SegmentOwner]] = defaultdict(set)
@@ -69,6 +76,7 @@ async def read_holdings(storage: Storage, topic: str | None, progress: Progress)
     try:
         async with listing.open(prefix=f"{topic}-" if topic else "", in_bulk=True) as listed:
             async for message in listed:
+                # A message holds a batch of answers, or is a single answer itself.
                 for answer in message.batch or [message]:
                     where = answer.segment.metadata.segment_id.topic_id_partition
                     if topic in (None, where.topic):
@@ -106,10 +114,14 @@ async def plan_segments(
     lineages: ReadLineages | None = None,
     progress: Progress = unobserved,
 ) -> SpooledLists[PartitionKey, PlannedSegment]:
-    """Plans an action for each stored segment, by partition.
+    """Plans an action for each stored segment by comparing it with the database, by partition.
 
-    With `replaces_topic`, partitions whose metadata is still in the metadata topic count as empty.
-    Only with `lineages` can a segment be late.
+    Args:
+        offline: No broker node is running on the database.
+        replaces_topic: Partitions whose metadata is still in the metadata topic count as empty.
+        gaps: The known losses.
+        lineages: Reads the leaders' epochs. Only with them can a segment be recognised as late,
+            that is, as having arrived after a rebuild gave its offsets to other records.
     """
 
     async def read_known(key: PartitionKey) -> list[segment_pb2.RemoteLogSegmentMetadata]:
@@ -125,30 +137,32 @@ async def plan_segments(
 
     async def plan_page(keys: Sequence[PartitionKey]) -> None:
         recorded = await _recorded(peer, keys)
-        listed = [key for key in keys if key in recorded]
-        known = dict(zip(listed, await in_parallel(map(read_known, listed)), strict=True))
+        keys_to_list = [key for key in keys if key in recorded]
+        in_database = dict(
+            zip(keys_to_list, await in_parallel(map(read_known, keys_to_list)), strict=True)
+        )
         stored = {key: segments[key] for key in keys}
-        epochs = None
+        leader_epochs = None
         if lineages is not None:
-            unknown = [
+            with_new_segments = [
                 _partition(key)
                 for key in keys
                 if not offline
                 and {segment.metadata.segment_id.id for segment in stored[key]}
-                - {row.segment_id.id for row in known.get(key, ())}
+                - {row.segment_id.id for row in in_database.get(key, ())}
             ]
-            epochs = await lineages(unknown) if unknown else {}
+            leader_epochs = await lineages(with_new_segments) if with_new_segments else {}
         now_ms = time.time_ns() // 1_000_000
         for key in keys:
-            lost = (gaps or {}).get(key[1:], ())
+            known_gaps = (gaps or {}).get(key[1:], ())
             plans = plan_partition(
                 stored[key],
-                known.get(key, ()),
+                in_database.get(key, ()),
                 now_ms,
                 offline=offline,
-                accepted=[gap.offsets for gap in lost if gap.accepted],
-                unaccepted=[gap.offsets for gap in lost if not gap.accepted],
-                lineage=None if epochs is None else epochs.get(key[1:], ()),
+                accepted=[gap.offsets for gap in known_gaps if gap.accepted],
+                unaccepted=[gap.offsets for gap in known_gaps if not gap.accepted],
+                lineage=None if leader_epochs is None else leader_epochs.get(key[1:], ()),
             )
             planned.extend(key, plans)
             advance(len(plans))

@@ -1,4 +1,7 @@
-"""Records the gaps that a rebuild finds among segments, and takes back those whose records have arrived since."""
+"""Records the gaps that a rebuild finds, and finds gaps whose records have arrived since.
+
+A gap is a range of a partition's offsets whose records are lost.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -26,7 +29,10 @@ _GAPS_PER_REQUEST: Final = 10_000
 async def revise_gaps(
     metadata: Metadata, topic_id: str, partition: int, field: str, ranges: Sequence[range]
 ) -> None:
-    """Sends a partition's offsets as the `lost` or the `found` ones of `ReviseGaps`."""
+    """Tells the metadata service that ranges of a partition are lost, or have been found again.
+
+    `field` is the request's field for the ranges: `lost` or `found`.
+    """
     gaps = [gap_to_pb(Gap(partition, offsets.start, offsets.stop)) for offsets in ranges]
     for start in range(0, len(gaps), _GAPS_PER_REQUEST):
         await metadata.revise_gaps(
@@ -37,32 +43,34 @@ async def revise_gaps(
 async def find_arrived(
     clients: Clients, where: TopicIdPartition, gaps: Sequence[range], *, has_wal_files: bool
 ) -> list[range]:
-    """The offsets of gaps that have their records again.
+    """Returns the parts of `gaps` whose records can be read again, from a segment or a WAL file.
 
     Args:
-        has_wal_files: The partition is coordinated, and every file that its journal needs was seen in the store.
+        has_wal_files: The partition is coordinated, and every file that its journal needs was seen
+            in the store.
     """
-    held = []
+    readable = []
     for segment in await clients.metadata.segments(where):
         if segment.state != FINISHED:
             continue
         for gap in gaps:
-            shared = range(
+            overlap = range(
                 max(gap.start, segment.start_offset), min(gap.stop, segment.end_offset + 1)
             )
-            if shared and await _has_records(clients.storage, segment, shared):
-                held.append(shared)
+            if overlap and await _has_records(clients.storage, segment, overlap):
+                readable.append(overlap)
     if has_wal_files:
-        for gap in without(gaps, held):
-            held += await _in_journal(clients.journal, where, gap)
-    return without(gaps, without(gaps, held))
+        for gap in without(gaps, readable):
+            readable += await _in_journal(clients.journal, where, gap)
+    return without(gaps, without(gaps, readable))  # This is the intersection of the two.
 
 
 async def _has_records(storage: Storage, segment: RemoteLogSegmentMetadata, offsets: range) -> bool:
-    """Whether a segment holds records at these offsets.
+    """Whether a segment really holds records at these offsets, judging by the first and the last.
 
-    A segment that was tiered after the loss spans the gap without them. Compaction never passes a
-    gap that is not accepted.
+    A segment that was tiered after the loss spans the gap without its records, and may have a
+    padding marker there. Compaction never passes a gap that is not accepted, so offsets that were
+    compacted count as present.
     """
     with suppress(RemoteResourceNotFoundError, CorruptDataError):
         await storage.manifest(segment)
@@ -84,6 +92,10 @@ async def _has_records(storage: Storage, segment: RemoteLogSegmentMetadata, offs
 
 
 async def _in_journal(journal: JournalStore, where: TopicIdPartition, gap: range) -> list[range]:
+    """Returns the offsets of the journal's batches, from the chunks that cover a gap.
+
+    The result may extend beyond the gap.
+    """
     key, offset, held = log_key(where.topic_id, where.partition), gap.start, list[range]()
     while offset < gap.stop and (chunks := await journal.chunks({key: offset})):
         entries = split_entries(b"".join(chunk.entries for chunk in chunks))

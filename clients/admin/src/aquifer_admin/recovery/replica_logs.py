@@ -20,7 +20,10 @@ ReadLineages = Callable[[Sequence[TopicIdPartition]], Awaitable[Lineages]]
 
 
 async def read_lineages(session: Session, partitions: Sequence[TopicIdPartition]) -> Lineages:
-    """The leader epochs of the partitions whose leaders answer."""
+    """Returns each partition's leader epochs with their start offsets, as its leader reports them.
+
+    A partition is omitted if it has no leader, or if the leader does not answer.
+    """
     snapshot = await session.metadata.snapshot()
     leaders = {
         (topic.topic_id, partition.partition): partition.leader
@@ -37,22 +40,27 @@ async def read_lineages(session: Session, partitions: Sequence[TopicIdPartition]
 async def only_on_followers(
     session: Session, snapshot: Snapshot, topic: TopicInfo, partitions: Sequence[TopicIdPartition]
 ) -> list[tuple[int, int, range]]:
-    """Partition, broker id and offsets of the records that a follower has on its disk, and its leader no longer has."""
-    followed = [where for where in partitions if topic.partitions[where.partition].replicas[1:]]
+    """Finds committed records that are on a follower's disk, but have left the leader's disk.
+
+    Returns the partition number, the follower's id and the offsets for each such follower.
+    """
+    with_followers = [
+        where for where in partitions if topic.partitions[where.partition].replicas[1:]
+    ]
     asked = (
         (replica, where)
-        for where in followed
+        for where in with_followers
         for replica in topic.partitions[where.partition].replicas
     )
     logs = await _describe(session, snapshot, asked)
     leaders = {log.topic_id_partition.partition: log for _, log in logs if log.leader}
-    held = []
+    found = []
     for broker_id, log in logs:
         if (leader := leaders.get(number := log.topic_id_partition.partition)) is not None:
             start = max(log.local_log_start_offset, leader.log_start_offset)
             if offsets := range(start, min(log.high_watermark, leader.local_log_start_offset)):
-                held.append((number, broker_id, offsets))
-    return held
+                found.append((number, broker_id, offsets))
+    return found
 
 
 async def _describe(

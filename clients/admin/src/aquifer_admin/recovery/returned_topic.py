@@ -8,10 +8,13 @@ from aquifer_admin.services.connection import Session
 
 
 async def audit_returned_topic(session: Session, topic: str, state: RecoveryState) -> list[Finding]:
-    """Reports what the topic has lost, and warns if the cluster manifest may not include it yet.
+    """Returns the audit's findings for a topic, and a warning if a rebuild might omit the topic.
+
+    A rebuild restores topics from the cluster manifest, so the warning is added unless a newer
+    manifest appears in the store.
 
     Args:
-        state: Read just after the topic was created.
+        state: The recovery state, read just after the topic was created.
     """
     audit = await read_audit(session, topic)
     findings = list(audit.findings)

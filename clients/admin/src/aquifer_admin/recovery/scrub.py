@@ -31,20 +31,27 @@ from aquifer_admin.services.metadata import Snapshot
 async def scrub_topic(
     session: Session, name: str, partition: int | None, topic_id: str | None, options: ScrubOptions
 ) -> Scrubbed:
-    """Scrubs one partition, or all. A topic in the trash is named by its id.
+    """Checks a topic's segments, WAL files and journal mirror against the store, and audits it.
+
+    It scrubs one partition, or all. A topic in the trash is named by its id. A topic of Apache
+    Kafka is passed to `scrub_apache`.
 
     Raises:
-        PreconditionError: a loss is to be accepted while objects may only seem lost, or while a
+        PreconditionError: A loss is to be accepted while objects may only seem lost, or while a
             follower has the records.
-        AquiferError: the topic does not exist, or every partition failed.
+        AquiferError: The topic does not exist, or every partition failed.
     """
     snapshot = await session.metadata.snapshot()
     _require_own_name(snapshot, name, topic_id)
     if (topic := hidden_topic(snapshot, name, topic_id)) is None:
-        of_kafka, view = await find_apache_topic(session, snapshot, name, topic_id)
-        # Segments without an owner may be rebuilt ones of the broker nodes.
-        if of_kafka and (of_kafka.cluster_id or topic_id is None or not has_broker_nodes(snapshot)):
-            return await scrub_apache(session, snapshot, (of_kafka, view), partition, options)
+        kafka_topic, view = await find_apache_topic(session, snapshot, name, topic_id)
+        # Segments that no cluster has claimed may be rebuilt ones of the broker nodes.
+        if kafka_topic and (
+            kafka_topic.cluster_id or topic_id is None or not has_broker_nodes(snapshot)
+        ):
+            return await scrub_apache(session, snapshot, (kafka_topic, view), partition, options)
+        # A partition that is named by topic id may belong to a deleted topic, so only its
+        # segments are checked.
         if topic_id is not None and partition is not None and not options.accept_loss:
             where = deleted_partition(name, topic_id, partition)
             return await _scrub_segments(session, [where], options)
@@ -54,12 +61,12 @@ async def scrub_topic(
     if options.accept_loss:
         await losses.require_right_store()
         await _require_no_better_replica(session, snapshot, topic, partitions, options)
-    wal = None
+    wal_losses = None
     if may_have_placeholders(topic.configs):
-        wal = await losses.damaged_files(shallow=options.shallow)
+        wal_losses = await losses.damaged_files(shallow=options.shallow)
     scrubbed = await _scrub_segments(session, partitions, options, topic.gaps)
     if options.heal:
-        await losses.forget_arrived(wal)
+        await losses.forget_arrived(wal_losses)
         await losses.record_for_link(scrubbed.unhealable)
     if options.accept_loss:
         await losses.accept(
@@ -69,15 +76,20 @@ async def scrub_topic(
             and finding.healed
             and finding.remedy == "remove"
         )
-        wal = wal and [loss for loss in wal if loss.offsets is None]
-    mirror = None
-    # A rehearsal's generation of the journal is not in the store.
+        # Only the losses whose offsets are unknown remain unaccepted.
+        wal_losses = wal_losses and [loss for loss in wal_losses if loss.offsets is None]
+    mirror_damage = None
+    # A read-only store means a rehearsed rebuild, whose generation of the journal has no mirror.
     if is_coordinated(topic.configs) and not (await session.storage.get_capabilities()).read_only:
         clients = Clients.of(session)
-        stored = clients.mirror_of(snapshot.cluster_id or "")
-        mirror = await scrub_mirror(clients.journal, stored, shallow=options.shallow)
+        journal_mirror = clients.mirror_of(snapshot.cluster_id or "")
+        mirror_damage = await scrub_mirror(clients.journal, journal_mirror, shallow=options.shallow)
     scrubbed = replace(
-        scrubbed, wal=wal, mirror=mirror, audit=await losses.audit(), accepted=losses.accepted
+        scrubbed,
+        wal=wal_losses,
+        mirror=mirror_damage,
+        audit=await losses.audit(),
+        accepted=losses.accepted,
     )
     if is_being_copied(topic.configs) and (scrubbed.has_loss_to_accept or scrubbed.accepted):
         notice = (
@@ -103,24 +115,28 @@ async def _require_no_better_replica(
     partitions: Sequence[TopicIdPartition],
     options: ScrubOptions,
 ) -> None:
-    """Refuses to accept a loss while a follower has the records.
+    """Raises if a follower's disk still has records whose loss is about to be accepted.
 
-    Only leaders copy segments, so that follower must lead first.
+    Only leaders copy segments, so that follower must become the leader to restore them.
     """
     if is_coordinated(topic.configs):
         return
-    if not (held := await only_on_followers(session, snapshot, topic, partitions)):
+    if not (on_followers := await only_on_followers(session, snapshot, topic, partitions)):
         return
-    numbers = {number for number, _, _ in held}
+    numbers = {number for number, _, _ in on_followers}
     suspects = [where for where in partitions if where.partition in numbers]
     check_only = replace(options, heal=False, accept_loss=False)
     lost = (await _scrub_segments(session, suspects, check_only)).unhealable
-    for number, broker_id, local in sorted(held, key=lambda replica: replica[2].start):
+    for number, broker_id, follower_offsets in sorted(
+        on_followers, key=lambda replica: replica[2].start
+    ):
         for offsets in (gap.offsets for gap in lost if gap.partition == number):
-            if shared := range(max(local.start, offsets.start), min(local.stop, offsets.stop)):
+            if overlap := range(
+                max(follower_offsets.start, offsets.start), min(follower_offsets.stop, offsets.stop)
+            ):
                 raise PreconditionError(
                     f"no loss is accepted, because broker {broker_id} still has offsets "
-                    f"{offsets_text(shared)} of {topic.name}-{number} on its disk; make it the "
+                    f"{offsets_text(overlap)} of {topic.name}-{number} on its disk; make it the "
                     "leader (docs/operate/recovery.md#lost-objects), and repeat"
                 )
 
@@ -131,6 +147,11 @@ async def _scrub_segments(
     options: ScrubOptions,
     gaps: Sequence[Gap] = (),
 ) -> Scrubbed:
+    """Has each partition's manager scrub its segments, and collects the results.
+
+    `gaps` holds the topic's recorded losses, which are passed to the managers.
+    """
+
     async def scrub(where: TopicIdPartition) -> tuple[int, manager_pb2.RunTaskResponse]:
         manager = await manager_for(session, where)
         return where.partition, await manager.run_task.within(options.timeout_s)(

@@ -29,7 +29,10 @@ _REQUEST_S: Final = 60.0
 class _Queue:
     """The segments of a partition that are yet to be written.
 
-    `end_offset` is the highest offset of those before them.
+    Attributes:
+        end_offset: The highest offset of the segments that have left the queue.
+        takes_bulk: False once the service has declined a bulk append for the partition.
+        has_refusal: The service has rejected one of the partition's segments.
     """
 
     segments: deque[PlannedSegment]
@@ -57,7 +60,10 @@ class _Queue:
 async def write_segments(
     peer: Metadata, planned: PlannedSegments, progress: Progress
 ) -> dict[str, str]:
-    """Writes the missing segments and returns the rejections by segment id. Safe to repeat."""
+    """Writes the planned segments to the database, and returns the rejections by segment id.
+
+    Small partitions are grouped into one request. It is safe to repeat.
+    """
     counts = {key: sum(1 for _ in _missing(segments)) for key, segments in planned.items()}
     writer = _Writer(peer, progress("writing metadata", sum(counts.values())))
 
@@ -78,10 +84,13 @@ async def write_segments(
 
 
 class _Writer:
-    """Appends segments in bulk.
+    """Writes the segments in per-partition queues, in bulk where possible.
 
-    Whatever the service does not take that way is written singly, which yields the exact
+    Whatever the service does not accept in bulk is written singly, which yields the exact
     rejections.
+
+    Attributes:
+        refused: The reason for each rejected segment, by id.
     """
 
     def __init__(self, peer: Metadata, advance: Advance) -> None:
@@ -95,6 +104,11 @@ class _Writer:
             await in_parallel(self._write_singly(queue) for queue in queues if queue.segments)
 
     async def _append(self, queues: Sequence[_Queue]) -> None:
+        """Sends one bulk request with a run of new segments from the front of each queue.
+
+        Accepted runs leave their queues. A queue whose run is declined is written singly from then
+        on.
+        """
         runs, count, size_bytes = list[tuple[_Queue, list[PlannedSegment]]](), 0, 0
         for queue in queues:
             run = []
@@ -122,7 +136,11 @@ class _Writer:
                 self._advance(len(run))
 
     async def _write_singly(self, queue: _Queue) -> None:
-        """Writes segments until one can be appended in bulk again."""
+        """Writes a queue's segments one by one, until the next one can be appended in bulk.
+
+        A segment to retire has been replaced, and is recorded as being deleted. That is skipped
+        after a rejection in the partition, since the rejected segment may be its replacement.
+        """
         while queue.segments and next(queue.appendable(), None) is None:
             segment = queue.pop()
             try:

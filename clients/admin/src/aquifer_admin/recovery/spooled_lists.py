@@ -16,6 +16,8 @@ _RUN_ITEMS: Final = 1000
 
 
 class _Run(NamedTuple):
+    """The place in the file of a compressed group of one list's items, and their number."""
+
     position: int
     size_bytes: int
     items: int
@@ -29,6 +31,7 @@ class _File:
         weakref.finalize(self, self._file.close)
 
     def append(self, data: bytes) -> int:
+        """Writes `data` at the end of the file, and returns its position."""
         try:
             position = self._file.seek(0, 2)
             self._file.write(data)

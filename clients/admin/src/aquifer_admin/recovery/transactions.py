@@ -19,7 +19,9 @@ class Ended:
 async def end_hanging(
     session: Session, producer_id: int, topic: str, partition: int | None, *, commit: bool
 ) -> Ended:
-    """Asks every running broker to end the hanging transactions, even if one broker fails. Safe to repeat.
+    """Asks every running broker to commit or abort a producer's hanging transactions.
+
+    A broker that fails does not stop the others, and its error is returned. It is safe to repeat.
 
     Raises:
         PreconditionError: No broker can be asked.

@@ -41,24 +41,27 @@ async def each_segment[T](
     work: Callable[[RemoteLogSegmentMetadata], Awaitable[T]],
     is_bad: Callable[[T], bool] = lambda _: False,
 ) -> Outcomes[T]:
-    """Runs `work` on each segment. A segment deleted concurrently, or of another plugin, is not a failure.
+    """Runs `work` on each segment in turn, and collects the results and errors.
+
+    A missing or bad segment is no failure if it has been deleted meanwhile, or if another storage
+    plugin wrote it. It is then listed separately.
 
     Args:
-        session: used to check whether a bad or missing segment has been deleted.
-        is_bad: whether a result reports a problem.
+        session: Used to check why a segment is bad or missing.
+        is_bad: Whether a result reports a problem.
 
     Raises:
-        AquiferError: every segment failed; the first error.
+        AquiferError: Every segment failed. This is the first error.
     """
     deleted: list[str] = []
-    foreign: list[str] = []
+    of_another_plugin: list[str] = []
 
     async def is_excused(metadata: RemoteLogSegmentMetadata) -> bool:
         events = await session.metadata.segment_history(metadata.segment_id)
         if events and events[-1].to_state >= RemoteLogSegmentState.DELETE_SEGMENT_STARTED:
             deleted.append(str(metadata.segment_id.id))
         elif await is_of_another_plugin(session, metadata):
-            foreign.append(str(metadata.segment_id.id))
+            of_another_plugin.append(str(metadata.segment_id.id))
         else:
             return False
         return True
@@ -77,7 +80,7 @@ async def each_segment[T](
     return Outcomes(
         results=results,
         deleted=deleted,
-        of_another_plugin=foreign,
+        of_another_plugin=of_another_plugin,
         errors=[(str(metadata.segment_id.id), error) for metadata, error in failed],
         ok=not failed and not any(map(is_bad, results)),
     )
@@ -89,12 +92,16 @@ def reading_timeout_s(session: Session, metadata: RemoteLogSegmentMetadata) -> f
 
 
 async def is_of_another_plugin(session: Session, metadata: RemoteLogSegmentMetadata) -> bool:
-    """Whether another storage plugin of Apache Kafka wrote a finished segment."""
+    """Whether another storage plugin of Apache Kafka wrote a finished segment.
+
+    That is so if the segment's history allows it, and Aquifer's store has no manifest of the
+    segment.
+    """
     events = await session.metadata.segment_history(metadata.segment_id)
     reason = events[-1].reason if events else ""
     if reason not in (ANOTHER_PLUGIN, IMPORTED_UNCHECKED):
         return False
-    # Broker nodes have no other plugin.
+    # `has_topic` means that the topic belongs to broker nodes, which have no other plugin.
     topic_id = str(metadata.topic_id_partition.topic_id)
     if (await session.metadata.describe_owner(topic_id=topic_id)).has_topic:
         return False

@@ -22,11 +22,11 @@ FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 async def find_segment(
     session: Session, segment_id: str, topic: str | None, partition: int | None
 ) -> RemoteLogSegmentMetadata:
-    """Searches the listings for an id, in all topics unless one is given.
+    """Returns the metadata of the segment with an id. All topics are searched unless one is given.
 
     Raises:
-        RemoteResourceNotFoundError: the segment was not found.
-        UsageError: the id is invalid.
+        RemoteResourceNotFoundError: The segment was not found.
+        UsageError: The id is invalid.
     """
     _parse_id(segment_id)
     searched = await _partitions_to_search(session, topic, partition)

@@ -31,11 +31,12 @@ class Switched:
 
     @property
     def is_done(self) -> bool:
-        """Whether the change is in force everywhere, and stays so.
+        """Whether the pause or resume has reached every manager and partition, and will last.
 
-        A partition of a paused topic stays paused until the topic is resumed.
+        A resume of one partition is not done while its whole topic is paused.
         """
-        # Where pauses are only in memory, a restart cannot undo a resume.
+        # A resume lasts even if it was not stored: a manager that keeps pauses only in memory
+        # restarts without any.
         is_lasting = self.durable or not self.paused
         return (
             is_lasting
@@ -93,6 +94,7 @@ def _partition_of(pause: TaskPause) -> int | None:
 async def _targets(
     session: Session, name: str, partition: int | None, topic_id: str | None
 ) -> Sequence[PauseTarget]:
+    """Checks that the topic exists, and returns what to pause: its name, or the one partition."""
     snapshot = await session.metadata.snapshot()
     topic = hidden_topic(snapshot, name, topic_id) or await find_topic(
         session.metadata, name, topic_id, snapshot=snapshot
@@ -109,7 +111,11 @@ async def _switch(
     *,
     paused: bool,
 ) -> Switched:
-    """Calls `notify` for every manager. It returns whether that manager has stored the change."""
+    """Sends a pause or resume to every manager, and returns the partitions' resulting state.
+
+    `notify` sends the change to one manager, and returns whether that manager has stored it. If no
+    manager is reached, the first error is raised.
+    """
 
     async def attempt(manager: Manager) -> tuple[Manager, bool | AquiferError]:
         try:
@@ -131,7 +137,7 @@ async def _switch(
         partitions=[
             row
             for row in states
-            if partition in (None, row.name[1])
+            if partition in (None, row.name[1])  # The name is the topic and the partition number.
             and topic_id in (None, row.state.topic_id_partition.topic_id)
         ],
         unreached=unreached,

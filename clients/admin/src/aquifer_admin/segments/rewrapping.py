@@ -26,7 +26,7 @@ class Rewrapped:
 async def rewrap_segments(
     session: Session, segments: Sequence[RemoteLogSegmentMetadata], progress: Progress = unobserved
 ) -> Outcomes[Rewrapped]:
-    """Rewraps segments sequentially; a failure does not stop the rest."""
+    """Re-encrypts each segment's data key with the active key; a failure does not stop the rest."""
     advance = progress("rewrapping", len(segments))
 
     async def rewrap(metadata: RemoteLogSegmentMetadata) -> Rewrapped:

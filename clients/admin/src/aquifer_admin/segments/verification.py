@@ -42,16 +42,17 @@ async def verify_segments(
         nonlocal done, total
         call = session.storage.verify_segment.within(reading_timeout_s(session, metadata))
         findings: list[VerifyFinding] = []
-        verified, announced = 0, metadata.segment_size_bytes
+        verified_bytes, expected_bytes = 0, metadata.segment_size_bytes
         try:
             if shallow:
                 await session.storage.manifest(metadata)
             else:
                 async with call.open(metadata=segment_metadata_to_pb(metadata)) as answers:
                     async for answer in answers:
-                        done += answer.verified_bytes - verified
-                        total += answer.total_bytes - announced
-                        verified, announced = answer.verified_bytes, answer.total_bytes
+                        # An answer has running totals for this segment.
+                        done += answer.verified_bytes - verified_bytes
+                        total += answer.total_bytes - expected_bytes
+                        verified_bytes, expected_bytes = answer.verified_bytes, answer.total_bytes
                         on_progress(done, total)
                         findings += verify_progress_from_pb(answer).findings
         except (RemoteResourceNotFoundError, PreconditionError, CorruptDataError) as error:
@@ -59,7 +60,7 @@ async def verify_segments(
             findings.append(
                 VerifyFinding(part="manifest", chunk=None, position=None, message=error.message)
             )
-        return Verified(segment=metadata, verified_bytes=verified, findings=findings)
+        return Verified(segment=metadata, verified_bytes=verified_bytes, findings=findings)
 
     return await each_segment(
         session, segments, verify, is_bad=lambda result: bool(result.findings)

@@ -26,7 +26,10 @@ async def warm_segments(
     end_position: int | None,
     progress: Progress = unobserved,
 ) -> Outcomes[Warmed]:
-    """Loads a range of positions of each segment, sequentially; a failure does not stop the rest."""
+    """Loads the same range of byte positions of each segment into the storage service's caches.
+
+    The segments are loaded one at a time, and a failure does not stop the rest.
+    """
     advance = progress("warming", None)
 
     async def warm(metadata: RemoteLogSegmentMetadata) -> Warmed:

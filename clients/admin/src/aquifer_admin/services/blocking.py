@@ -33,10 +33,10 @@ async def in_thread[**P, T](function: Callable[P, T], *args: P.args, **kwargs: P
 
 @contextmanager
 def waking_on_signals() -> Iterator[None]:
-    """Makes every signal wake the running event loop, which `asyncio.run` does not.
+    """Makes every signal wake the running event loop, which `asyncio.run` does not ensure.
 
-    Otherwise one that reaches another thread, or arrives just as the loop starts to wait, is not
-    handled before the next timer.
+    Without this, a signal that reaches another thread, or arrives just as the loop starts to wait,
+    is not handled before the loop's next timer.
     """
     loop = asyncio.get_running_loop()
     with ExitStack() as stack:
@@ -44,6 +44,8 @@ def waking_on_signals() -> Iterator[None]:
         sender.setblocking(False)
         loop.add_reader(receiver, receiver.recv, 4096)
         stack.callback(loop.remove_reader, receiver)
-        with suppress(ValueError):  # not the main thread
+        # This installs the socket, and restores the previous descriptor on exit. It raises
+        # `ValueError` outside the main thread.
+        with suppress(ValueError):
             stack.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(sender.fileno()))
         yield

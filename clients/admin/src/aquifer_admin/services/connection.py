@@ -55,7 +55,12 @@ class ConnectionOptions:
 
 
 class Session(AbstractAsyncContextManager["Session"]):
-    """A command's service connections, opened on first use."""
+    """A command's connections to Aquifer's services, opened on first use.
+
+    A peer is a typed client for one or several replicas of a service. `_peers` caches them by role
+    and addresses; a broker has no role. `_names` maps each resolved address to the name that it
+    came from.
+    """
 
     def __init__(self, options: ConnectionOptions) -> None:
         self.options = options
@@ -116,14 +121,23 @@ class Session(AbstractAsyncContextManager["Session"]):
         return cast(Broker, self._peer(None, (address,)))
 
     async def by_address(self) -> Self:
-        """A view of this session in which each address of a name is a replica."""
+        """Returns a view of this session in which each service's host names are resolved.
+
+        Each resolved address counts as one replica. The view shares the session's connections.
+        """
 
         async def addresses(role: Role) -> tuple[str, ...]:
             names = self.options.addresses(role)
-            found = await asyncio.gather(*map(replicas_of, names))
-            own = {at: name for name, row in zip(names, found, strict=True) for at in row}
-            self._names.update((at, name) for at, name in own.items() if at != name)
-            return tuple(own)
+            resolved = await asyncio.gather(*map(replicas_of, names))
+            name_by_address = {
+                address: name
+                for name, of_name in zip(names, resolved, strict=True)
+                for address in of_name
+            }
+            self._names.update(
+                (address, name) for address, name in name_by_address.items() if address != name
+            )
+            return tuple(name_by_address)
 
         view = copy(self)
         metadata, manager, storage = await asyncio.gather(*map(addresses, Role))
@@ -146,9 +160,11 @@ class Session(AbstractAsyncContextManager["Session"]):
         return view
 
     def _peer(self, role: Role | None, addresses: tuple[str, ...]) -> Peer:
+        """Returns the cached client for a role at these addresses, and connects on first use."""
         key = (role, addresses)
         if key not in self._peers:
-            # Certificates have the name. A channel takes only one, so it looks up several names itself.
+            # Certificates name the host, not its resolved address, and a channel has only one
+            # authority. With several host names, the channel gets the names and resolves them.
             names = list(dict.fromkeys(self._names.get(address, address) for address in addresses))
             authority = self._names.get(addresses[0]) if len(names) == 1 else None
             channel = connect(

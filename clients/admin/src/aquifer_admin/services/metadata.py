@@ -32,10 +32,11 @@ class Metadata(Peer, MetadataServiceClient):
     _converted_topics: Mapping[bytes, topology.TopicInfo] = {}
 
     async def snapshot(self, *, allow_read_replica: bool = False) -> Snapshot:
-        """Reads the state of the cluster.
+        """Returns the cluster's brokers, topics and configs, including the topics in the trash.
 
         Raises:
-            InvalidRequestError: it is a read replica, `refuses_read_replica` is set, and the caller does not allow one.
+            InvalidRequestError: The cluster is a read replica, `refuses_read_replica` is set, and
+                `allow_read_replica` is not.
         """
         snapshot = self._convert_snapshot(await self.snapshot_message(with_hidden=True))
         if self.refuses_read_replica and not allow_read_replica and _is_read_replica(snapshot):
@@ -46,7 +47,10 @@ class Metadata(Peer, MetadataServiceClient):
         return snapshot
 
     def _convert_snapshot(self, change: pb.WatchClusterMetadataResponse) -> Snapshot:
-        """Converts only the topics that changed since the last snapshot, because 100,000 partitions take a second."""
+        """Converts a snapshot message, and reuses the topics that are unchanged since the last one.
+
+        Converting 100,000 partitions takes a second. This removes the topics from `change`.
+        """
         topics = {}
         for message in change.snapshot.topics:
             encoded = message.SerializeToString(deterministic=True)
@@ -66,10 +70,10 @@ class Metadata(Peer, MetadataServiceClient):
         return [topic for page in pages for topic in page.topics]
 
     async def check_viewer(self, token: str, timeout_s: float) -> None:
-        """Makes a call that needs a viewer's rights, with another token than the session's.
+        """Checks that a token has a viewer's rights, by making a call with it.
 
         Raises:
-            AquiferError: it failed. The text does not name the service.
+            AquiferError: The call failed. The text does not name the service.
         """
         visitor = MetadataServiceClient(self.channel, deadline_s=timeout_s, token=token)
         await visitor.describe_access_control()

@@ -39,10 +39,11 @@ class UnservedCallError(InternalError):
 
 
 class Peer(ServiceClient):
-    """One service behind one or several addresses, or a broker's log service when it has no role.
+    """The client of one service at one or several addresses, or of a broker if it has no role.
 
-    It hooks into a typed client. Each call is noted in `changes`, and each error keeps its class
-    but names the service, its address and a remedy.
+    Subclasses combine it with a typed client, whose calls pass through the `send_` methods. Each
+    call is noted in `changes`, which remembers whether the command may have changed anything. Each
+    error keeps its class, but is reworded to name the service, its address and a remedy.
     """
 
     def __init__(
@@ -58,12 +59,12 @@ class Peer(ServiceClient):
     async def send_unary[Request, Response](
         self, method: Method[Request, Response], request: Request, options: CallOptions
     ) -> Response:
-        """Sends a call. If it has only one attempt, that waits for a connection."""
+        """Sends a call with the default deadline. A call without retries waits for a connection."""
         options = self._with_deadline(options)._replace(awaits_connection=not options.retry)
         try:
             response = await super().send_unary(method, request, options)
         except AquiferError as error:
-            # Of a retried call, an earlier attempt may have got through.
+            # The call may have reached the service, unless its only attempt failed to connect.
             if options.retry or not is_connect_failure(error):
                 self.changes.note(method.path, request)
             raise self.located(error) from error
@@ -88,7 +89,10 @@ class Peer(ServiceClient):
         requests: AsyncIterable[Request],
         options: CallOptions,
     ) -> Response:
-        """Sends an upload. Its first request says whether it is a dry run."""
+        """Sends a stream of requests, and returns the response.
+
+        Only the first request is noted in `changes`, because it says whether the call is a dry run.
+        """
         later = aiter(requests)
         first = await anext(later)
 
@@ -108,7 +112,10 @@ class Peer(ServiceClient):
         return HealthClient(self.channel, deadline_s=timeout_s or self.timeout_s)
 
     def located(self, error: AquiferError) -> AquiferError:
-        """The same error with service, address and remedy in its text."""
+        """Returns a copy of an error whose text names the service, its address and a remedy.
+
+        An unimplemented RPC becomes an `UnservedCallError`.
+        """
         where, text = f"{self.name} at {self.address}", cause(error)
         if is_unimplemented(error):
             option = f" ({self.role.option} or {self.role.variable})" if self.role else ""
