@@ -23,6 +23,7 @@ class Losses:
         self.gaps: Callable[[], Sequence[Gap]] = tuple
         self.load_failure = ""
         self.skipped = range(0)
+        # The last failed read: its offset, its cause, and until when it is reported.
         self._unreadable = (-1, "", -inf)
 
     def gap_at(self, offset: int) -> Gap | None:
@@ -39,7 +40,10 @@ class Losses:
             self._unreadable = (-1, "", -inf)
 
     def unreadable(self, log_start_offset: int) -> tuple[int, str] | None:
-        """The offset and cause of a failure in the last minute, unless the offset is given up by now."""
+        """Returns the offset and cause of a read that failed in the last minute, or None.
+
+        A failure does not count once its offset is below the log start or in a recorded gap.
+        """
         offset, cause, until_s = self._unreadable
         if offset < log_start_offset or time.monotonic() > until_s or self.gap_at(offset):
             return None

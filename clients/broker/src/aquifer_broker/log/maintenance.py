@@ -46,8 +46,11 @@ class LogManagerSettings:
 
 
 class LogMaintenance:
-    """Supervised loops over the open logs while the context is open, without the idle ones in the
-    trash. A failing log does not block the others.
+    """Runs the periodic work on the open logs while the context is open.
+
+    `logs` returns the live topics' logs on disk, and `tails` the in-memory logs of coordinated
+    partitions. Of the logs in the trash, only the *busy* ones are visited: those that have changed
+    or have something to tier or flush. A failing log does not block the others.
     """
 
     def __init__(
@@ -129,7 +132,10 @@ class LogMaintenance:
             listener(topic_id_partition)
 
     async def flush_rolled(self) -> None:
-        """Flushes the segments rolled since the last run, and notifies the listeners."""
+        """Flushes the segments rolled since the last run, and notifies the listeners.
+
+        A log whose flush fails is tried again in the next run.
+        """
         rolled, self._rolled = self._rolled, set()
         logs = [log for log in map(self._find, rolled) if log is not None]
         slots = asyncio.Semaphore(_FLUSHED_AT_ONCE)
@@ -171,7 +177,7 @@ class LogMaintenance:
             await asyncio.sleep(0)
 
     async def run_compaction(self) -> None:
-        """Gives each compacted log a round if one is due, and runs again at once if any was."""
+        """Runs a round of compaction on each log that is due. If any round completed, runs again at once."""
         for log in self._logs():
             if log.config.compact:
                 if await log.compact(self._settings.cleaner):
@@ -189,6 +195,7 @@ class LogMaintenance:
             await self._trash.write_checkpoints()
 
     async def _attempt(self, log: PartitionLog, action: Callable[[], Awaitable[None]]) -> bool:
+        """Runs `action` and returns whether it succeeded. A failure is logged."""
         try:
             await action()
         except AquiferError as error:

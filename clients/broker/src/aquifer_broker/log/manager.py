@@ -44,14 +44,19 @@ _Key = tuple[str, int]
 
 
 class LogManager:
-    """Owner of every `PartitionLog` and `Tail`.
+    """The owner of every `PartitionLog` (on disk) and `Tail` (in memory, for coordinated topics).
 
-    An async context manager: entering locks and reads the log dirs, leaving flushes and closes
-    every log. A log is loaded (and recovered if it has to be) by `open_log`, when its topic's
-    configuration is known: its start offset depends on whether it is tiered.
+    It is an async context manager: entering locks and reads the log dirs, and leaving flushes and
+    closes every log. A log is loaded, and recovered if necessary, only by `open_log`, when its
+    topic's configuration is known, because its start offset depends on whether it is tiered.
 
-    The log of a hidden topic is open in the trash, which leaves its name to another topic. Methods
-    that take a name do not find it.
+    The log of a deleted topic goes to the broker's *trash*: its directory is renamed to `*-stray`,
+    which leaves its name to another topic. While that topic is *hidden* (restorable), the log stays
+    open there, but methods that take a name do not find it. A trashed log is *given up* if it has
+    vanished or its disk has no room for it. It then cannot be opened until the loss is accepted.
+
+    A `key` is a topic name and a partition number. A *slot* is the name of a live topic, or the id
+    of a hidden one.
     """
 
     def __init__(
@@ -70,6 +75,7 @@ class LogManager:
 
         Args:
             log_dirs: `log.dirs`.
+            declare_starts: Tells the audit that log starts are about to rise on purpose.
             ask_fates: Says which deleted topics can be restored. Without it, their logs are not kept.
         """
         self._declare = declare_starts
@@ -99,8 +105,11 @@ class LogManager:
         self._maintenance = LogMaintenance(
             logs=lambda: tuple(self._logs.values()),
             find=lambda tip: self._hidden.get(tip) or self._logs.get((tip.topic, tip.partition)),
+            # A hidden topic's tail needs no periodic work once it is empty.
             tails=lambda: [
-                e for e in self._tails.values() if e.config.presence.expires or e.logical_bytes
+                tail
+                for tail in self._tails.values()
+                if tail.config.presence.expires or tail.logical_bytes
             ],
             trash=self._trash,
             dirs=self._dirs,
@@ -131,9 +140,13 @@ class LogManager:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        """Stops moves and periodic work, closes every log, and unlocks the log dirs.
+
+        A log dir in which a log fails to close is not marked as shut down cleanly.
+        """
         await self._moves.close()
         await self._running.aclose()
-        failed: set[Path] = set()
+        failed_dirs: set[Path] = set()
         slots = asyncio.Semaphore(_LOGS_CLOSED_AT_ONCE)
 
         async def close(log: PartitionLog) -> None:
@@ -142,7 +155,7 @@ class LogManager:
                     await log.close()
                 except Exception:
                     logger.exception("log_not_closed", partition=str(log.topic_id_partition))
-                    failed.add(log.directory.parent)
+                    failed_dirs.add(log.directory.parent)
 
         async def close_hidden(partition: TopicIdPartition) -> None:
             async with slots:
@@ -152,7 +165,7 @@ class LogManager:
             *map(close, self._logs.values()), *map(close_hidden, list(self._hidden))
         )
         await self._cleaner.remove_all()
-        await on_disk(self._dirs.close, tuple(self._logs.values()), failed)
+        await on_disk(self._dirs.close, tuple(self._logs.values()), failed_dirs)
         for tail in self._tails.values():
             tail.close()
         self._logs.clear()
@@ -160,7 +173,11 @@ class LogManager:
         self._by_topic.clear()
 
     def previous_broker_epoch(self) -> int:
-        """The broker epoch of the last clean shutdown; -1 if a log opened since is missing or shorter."""
+        """Returns the broker epoch of the last clean shutdown, or -1 if records may have been lost.
+
+        They may have been lost if a log has since turned out to be missing or shorter, or is given
+        up.
+        """
         may_have_lost = self._may_have_lost_records or self._given_up
         return -1 if may_have_lost else self._dirs.previous_broker_epoch()
 
@@ -214,55 +231,70 @@ class LogManager:
         return self._given_up.get(partition) is not None
 
     async def wait_in_place(self, partition: TopicIdPartition) -> None:
-        """Returns when no directory of that name is being renamed, so that `lacks` is certain until
-        the caller next waits.
+        """Waits until no directory with the partition's name is being renamed.
+
+        The result of `lacks` is then reliable until the caller next awaits.
         """
         async with self._locks.hold((partition.topic, partition.partition)):
             pass
 
     def lacks(self, partition: TopicIdPartition, directory: str | None) -> bool:
-        """Whether the log that the cluster has recorded in a dir is not here.
+        """Whether this broker lacks a log that the cluster has recorded here.
 
-        A log that is not open costs a look at its directory.
+        `directory` is the id of the log dir that the cluster has recorded, or None if it has
+        recorded no log. A log that is not open costs a look at its directory.
 
-        A log in another dir counts only while the recorded dir is here too, since it has then been
-        moved. Otherwise it may be an older or a newer one, from a time when this broker had other
-        disks.
+        A log in another log dir counts as present only while the recorded log dir is here too,
+        since the log has then been moved. Otherwise it may be an older or a newer log, from a time
+        when this broker had other disks.
         """
         key = (partition.topic, partition.partition)
         if directory is None or self.is_given_up_for_space(partition):
             return False
         log = self._hidden.get(partition) or self._logs.get(key)
         if log is not None and log.topic_id_partition == partition:
-            places = [log.directory_id]
+            holding_dir_ids = [log.directory_id]
         elif self._locks.hold(key).locked():
             return False  # Its directory may be on the way to or from the trash.
         else:
-            places = [e.id for e, path in self._copies(partition) if not is_emptied(path)]
-        here = (str(each) for each in (*places, *(e.id for e in self._dirs.online)))
-        return not places or (directory != UNKNOWN_DIRECTORY and directory not in here)
+            holding_dir_ids = [
+                log_dir.id for log_dir, path in self._copies(partition) if not is_emptied(path)
+            ]
+        present_dir_ids = (
+            str(dir_id)
+            for dir_id in (*holding_dir_ids, *(log_dir.id for log_dir in self._dirs.online))
+        )
+        return not holding_dir_ids or (
+            directory != UNKNOWN_DIRECTORY and directory not in present_dir_ids
+        )
 
     async def put_aside_outdated(self, directories: Mapping[TopicIdPartition, str]) -> None:
-        """Keeps only the log in the recorded dir, where a partition was refilled while another dir
-        was away. No log may be open.
+        """Where a partition has logs in several log dirs, sets aside all but the recorded one.
+
+        That happens if the partition was refilled while a log dir was absent. `directories` has the
+        id of the log dir that the cluster has recorded for each partition. No log may be open.
         """
-        for partition, directory in directories.items():
+        for partition, recorded_id in directories.items():
             if len(copies := self._copies(partition)) < 2:
                 continue
-            if not (current := next((e for e, _ in copies if str(e.id) == directory), None)):
+            if not (
+                recorded_dir := next(
+                    (holder for holder, _ in copies if str(holder.id) == recorded_id), None
+                )
+            ):
                 continue
             key = (partition.topic, partition.partition)
             logger.warning("outdated_log_put_aside", partition=str(partition))
             if self._trash:
-                await self._trash.keep_only(partition, current)
+                await self._trash.keep_only(partition, recorded_dir)
             if key in self._dirs.unsettled():
                 with suppress(LogStorageError):
-                    await on_disk(self._dirs.settle, partition, current)
-            elif any(log_dir is not current for log_dir, _ in self._dirs.copies(partition)):
+                    await on_disk(self._dirs.settle, partition, recorded_dir)
+            elif any(log_dir is not recorded_dir for log_dir, _ in self._dirs.copies(partition)):
                 await self._remove(key, STRAY_SUFFIX)
 
     def accept_loss(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Lets a log begin again, and returns whether it had been given up.
+        """Lets a given-up log be opened again, and returns whether it had been given up.
 
         Call it once the cluster counts the replica as offline.
         """
@@ -271,14 +303,20 @@ class LogManager:
         return was_given_up
 
     def may_begin_again(self, partition: TopicIdPartition, *, is_copy: bool) -> bool:
-        """Whether a hidden log was given up for space, and its disk now has room for a copy, or
-        else for an empty log.
+        """Whether a hidden log was given up for lack of space, and its disk has room again.
+
+        With `is_copy`, the room must suffice for a copy of the whole log, and otherwise for an
+        empty log.
         """
         shortage = self._given_up.get(partition)
         return shortage is not None and (shortage.may_copy if is_copy else shortage.may_write)
 
     async def begin_again(self, partition: TopicIdPartition, config: LogConfig) -> None:
-        """Like `accept_loss` for a hidden log, which stays given up until it is open. Raises like `open_log`."""
+        """Opens a hidden topic's given-up log again, and only then ends its given-up state.
+
+        Raises:
+            LogStorageError: The log could not be opened.
+        """
         await self._open_hidden(partition, config)
         self.accept_loss(partition)
 
@@ -328,7 +366,7 @@ class LogManager:
                 log = None
             if log is None:
                 restored = await self._restore(topic_id_partition)
-                chosen = (
+                target_dir = (
                     restored.log_dir
                     if restored
                     else self._choose_dir(topic_id_partition, log_dir, is_new=is_new)
@@ -336,8 +374,8 @@ class LogManager:
                 log = await self._load(
                     topic_id_partition,
                     config or self._default_config,
-                    chosen,
-                    was_closed=restored.is_clean if restored else chosen.was_clean,
+                    target_dir,
+                    was_closed=restored.is_clean if restored else target_dir.was_clean,
                 )
                 self._logs[key] = log
                 self._opened(key[0], log)
@@ -349,7 +387,10 @@ class LogManager:
             return log
 
     async def create_tail(self, topic_id_partition: TopicIdPartition, config: LogConfig) -> Tail:
-        """Creates an empty tail, which replaces any open log of that name."""
+        """Creates an empty tail, which replaces any open log in the same slot.
+
+        A replaced log of another topic id goes to the trash. One of the same topic id is deleted.
+        """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         slot = config.presence.slot(topic_id_partition.topic_id, topic_id_partition.topic)
         async with self._locks.hold(key):
@@ -370,7 +411,11 @@ class LogManager:
             await self._remove((topic, partition), DELETE_SUFFIX)
 
     async def delete_exactly(self, topic_id_partition: TopicIdPartition) -> None:
-        """Deletes the open log with exactly this topic id, hidden or not; idempotent. Raises like `log_of`."""
+        """Deletes the tail or open log with exactly this topic id, hidden or not. Idempotent.
+
+        Raises:
+            LogStorageError: The log is in an offline log dir, or was given up.
+        """
         self._close_tail(self._tail_key(topic_id_partition))
         if (log := self.log_of(topic_id_partition)) is None:
             return
@@ -383,10 +428,12 @@ class LogManager:
     async def set_aside(
         self, topic_id_partition: TopicIdPartition, *, is_needed: bool = False
     ) -> bool:
-        """Closes the log with exactly this topic id and leaves it in the trash. Returns whether one was open.
+        """Closes the log with exactly this topic id, and leaves it in the trash.
+
+        Returns whether a log or a tail was open.
 
         Args:
-            is_needed: It will be opened again, so a flush is worth its time.
+            is_needed: The log will be opened again, so it is worth flushing.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         async with self._locks.hold(key):
@@ -402,19 +449,27 @@ class LogManager:
         topic_ids: Container[KafkaUuid] | None = None,
         hidden_ids: Container[KafkaUuid] = (),
     ) -> list[TopicIdPartition]:
-        """Renames logs that are not assigned to this broker to `*-stray`. Nothing is deleted.
+        """Renames logs that are not assigned to this broker to `*-stray`, and returns their partitions.
 
-        A directory without a readable topic id counts as known when its name is. A log whose topic
-        is not among `topic_ids` returns if that topic is restored from the trash. One in the trash
-        whose topic has returned to other brokers never does.
+        Nothing is deleted. A directory without a readable topic id counts as assigned if its name
+        does. A log whose topic is not live goes to the trash, and returns if that topic is
+        restored. A log in the trash whose topic is live again, but on other brokers, becomes an
+        ordinary stray.
+
+        Args:
+            known: The partitions of live topics that are assigned to this broker.
+            topic_ids: The ids of all live topics. If None, the trash is not involved.
+            hidden_ids: The ids of the topics that are known to be in the cluster's trash.
         """
         known = set(known)
         if self._trash and topic_ids is not None:
             await self._trash.disown(topic_ids, known)
-        ids = {(hosted.topic, hosted.partition): hosted.topic_id for hosted in known}
+        assigned_ids = {
+            (assigned.topic, assigned.partition): assigned.topic_id for assigned in known
+        }
         strays = []
         for key, topic_id in self._dirs.stored().items():
-            if key in ids and topic_id in (None, ids[key]):
+            if key in assigned_ids and topic_id in (None, assigned_ids[key]):
                 continue
             async with self._locks.hold(key):
                 logger.warning("stray_log_put_aside", topic=key[0], partition=key[1])
@@ -424,7 +479,7 @@ class LogManager:
                     await self._remove(key, STRAY_SUFFIX)
             strays.append(TopicIdPartition(topic_id or KafkaUuid.ZERO, *key))
         for key in list(self._dirs.unsettled()):
-            if key not in ids:
+            if key not in assigned_ids:
                 await on_disk(self._dirs.disown, key)
                 strays.append(TopicIdPartition(KafkaUuid.ZERO, *key))
         return strays
@@ -502,7 +557,10 @@ class LogManager:
             self._trash.listeners.append(listener)
 
     async def declare_starts(self, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
-        """Declares the starts to which logs are about to rise, and whether each log is tiered now. It does not fail."""
+        """Tells the audit the offsets to which log starts are about to rise. It does not fail.
+
+        Each declaration also says whether the log is tiered at this moment.
+        """
         await self._declare(
             [Declaration(where, offset, self._is_untiered(where)) for where, offset in starts]
         )
@@ -528,6 +586,7 @@ class LogManager:
         return [*self._dirs.copies(partition), *((log.log_dir, log.directory) for log in trashed)]
 
     def _opened(self, slot: Slot, log: PartitionLog) -> None:
+        """Lists a newly opened log under its topic, and schedules a flush if it needs one."""
         self._by_topic.setdefault(slot, set()).add(log)
         if log.recovery_point < log.active_base_offset:
             # Segments that a crash left in the page cache need a flush, like newly rolled ones.
@@ -544,6 +603,7 @@ class LogManager:
             raise LogStorageError(f"the log of {topic_id_partition} was given up in the trash")
 
     def _tail_key(self, topic_id_partition: TopicIdPartition) -> tuple[Slot, int] | None:
+        """Returns the key in `_tails` of the tail with exactly this topic id, hidden or not, or None."""
         for slot in (topic_id_partition.topic_id, topic_id_partition.topic):
             tail = self._tails.get(key := (slot, topic_id_partition.partition))
             if tail is not None and tail.topic_id_partition == topic_id_partition:
@@ -560,6 +620,11 @@ class LogManager:
     async def _open_hidden(
         self, topic_id_partition: TopicIdPartition, config: LogConfig
     ) -> PartitionLog:
+        """Opens the log of a hidden topic in the trash.
+
+        A log that still has its live name is moved to the trash first. If there is no log, an empty
+        one is created.
+        """
         if not self._trash:
             raise LogStorageError(f"{topic_id_partition} is in the trash, and this broker has none")
         key = (topic_id_partition.topic, topic_id_partition.partition)
@@ -573,7 +638,8 @@ class LogManager:
                 except LogStorageError:
                     self._trash.give_up(topic_id_partition)
                     raise
-                # A new copy counts as the oldest, so it is the first to make room, and without delay.
+                # With `since_s=0` the new log counts as the oldest in the trash, so it is the first
+                # to be erased when the disk needs room, and without delay.
                 trashed = TrashedLog(topic_id_partition, log_dir, path, 0, since_s=0)
                 self._trashed[topic_id_partition] = trashed
             resources = self._resources(trashed.log_dir)
@@ -583,6 +649,7 @@ class LogManager:
             return log
 
     async def _close_hidden(self, topic_id_partition: TopicIdPartition, *, is_needed: bool) -> bool:
+        """Closes a log that is open in the trash, and returns whether there was one."""
         if not self._trash or topic_id_partition not in self._hidden:
             return False
         self._unlist_hidden(topic_id_partition)
@@ -595,9 +662,10 @@ class LogManager:
             self._unlist(topic_id_partition.topic_id, log)
 
     async def _restore(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
-        """Discards logs of other topics under the partition's name.
+        """Brings a partition's log back from the trash, and returns its entry there, or None.
 
-        If the partition then has no log, restores one from the trash and returns it.
+        Logs of other topics under the partition's name are moved away first. If the partition has a
+        directory in place already, nothing is restored.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if key in self._dirs.unsettled():
@@ -613,11 +681,12 @@ class LogManager:
     def _choose_dir(
         self, topic_id_partition: TopicIdPartition, wanted: Path | None, *, is_new: bool
     ) -> LogDir:
+        """Returns the log dir for a partition, and notes a possible loss if its log is not found."""
         is_stored = self._dirs.has((topic_id_partition.topic, topic_id_partition.partition))
         log_dir = self._dirs.choose(topic_id_partition, wanted, is_new=is_new)
         if not is_stored and not is_new:
             self._may_have_lost_records = True
-            # It may have had records: the topic may predate this start without having been led here.
+            # The log may have had records, because the partition may be older than this process.
             logger.warning("log_in_no_log_dir_begun", partition=str(topic_id_partition))
         return log_dir
 
@@ -629,6 +698,11 @@ class LogManager:
         *,
         was_closed: bool,
     ) -> PartitionLog:
+        """Opens a partition's log in a log dir, creating its directory if necessary.
+
+        Unless `was_closed` says that it was closed cleanly, the log is recovered. A log that ends
+        below its checkpointed recovery point is noted as a possible loss.
+        """
         with log_dir.guard, needs_free_file(log_dir.path):
             directory = await on_disk(self._dirs.prepare, log_dir, topic_id_partition)
         checkpoints = log_dir.checkpoints.of(
@@ -653,30 +727,41 @@ class LogManager:
         )
 
     async def _moved(self, log: PartitionLog, log_dir: LogDir, left: Path) -> None:
+        """Records that a log has moved to `log_dir`, and deletes `left`, its old directory, later."""
         key = (log.topic_id_partition.topic, log.topic_id_partition.partition)
-        source = self._dirs.dir_of(key)
+        source_dir = self._dirs.dir_of(key)
         self._dirs.record_move(key, log_dir)
         self._left_dir(log.topic_id_partition)
-        with source.guard:
-            gone = await on_disk(source.put_aside, left, DELETE_SUFFIX)
-        self._cleaner.schedule([gone], log.config.file_delete_delay_ms)
+        with source_dir.guard:
+            renamed = await on_disk(source_dir.put_aside, left, DELETE_SUFFIX)
+        self._cleaner.schedule([renamed], log.config.file_delete_delay_ms)
 
     async def _discard(self, key: _Key, *, is_proven: bool = True, is_needed: bool = False) -> None:
+        """Moves the log under `key` to the trash.
+
+        It is deleted instead if this broker has no trash, if its topic id is unreadable, or if it
+        is a tail.
+
+        Args:
+            is_proven: The topic is known to be deleted, and not merely missing from the cluster.
+            is_needed: The log will be opened again. It is closed cleanly if possible, and is given
+                up if it cannot be moved.
+        """
         await self._moves.cancel(key)
         topic_id = self._dirs.topic_id_of(key) if self._dirs.has(key) else None
         if not self._trash or topic_id is None:
             await self._remove(key, DELETE_SUFFIX)
             return
         log_dir, log = self._dirs.dir_of(key), self._logs.get(key)
-        stored = log_dir.checkpoints.of(key, clean_shutdown=log_dir.was_clean)
+        checkpoints = log_dir.checkpoints.of(key, clean_shutdown=log_dir.was_clean)
         trashed = TrashedLog(
             topic_id_partition=TopicIdPartition(topic_id, *key),
             log_dir=log_dir,
             directory=log_dir.path / partition_directory(*key),
-            log_start_offset=stored.log_start_offset or 0,
-            checkpointed_recovery_point=stored.recovery_point,
-            high_watermark=stored.high_watermark,
-            is_clean=stored.clean_shutdown,
+            log_start_offset=checkpoints.log_start_offset or 0,
+            checkpointed_recovery_point=checkpoints.recovery_point,
+            high_watermark=checkpoints.high_watermark,
+            is_clean=checkpoints.clean_shutdown,
             delete_delay_ms=(log.config if log else self._default_config).file_delete_delay_ms,
             is_proven=is_proven,
         )
@@ -692,6 +777,11 @@ class LogManager:
             self._trash.give_up(trashed.topic_id_partition)
 
     async def _remove(self, key: _Key, suffix: str) -> Path | None:
+        """Closes the tail or log under `key` without a flush, and renames its directory with `suffix`.
+
+        Returns the new path, or None if there was no directory or the rename failed. With
+        `DELETE_SUFFIX`, the files are deleted after `file.delete.delay.ms`.
+        """
         await self._moves.cancel(key)
         if self._close_tail(key):
             return None
@@ -701,8 +791,8 @@ class LogManager:
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
         except LogStorageError, TooManyOpenFilesError:
-            # If a missing dir returns, its log is a stray; a renamed log is deleted at the next
-            # start.
+            # If the offline log dir returns, the log in it is a stray. A directory that was
+            # renamed to `*-delete` before the failure is deleted at the next start.
             return None
         if path is not None and suffix == DELETE_SUFFIX:
             delay_ms = (log.config if log else self._default_config).file_delete_delay_ms

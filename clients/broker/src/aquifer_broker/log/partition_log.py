@@ -59,15 +59,16 @@ class PartitionLog(Log):
     """The local log of one partition. Created by `LogManager`.
 
     An append is one vectored write to the page cache in the event loop; whatever may wait for the
-    disk runs in a thread. Every method that touches the disk raises `LogStorageError` when the log
-    dir is offline.
+    disk runs in a thread. Every method that touches the disk does so inside `_guard`, and raises
+    `LogStorageError` when the log dir is offline.
 
-    A change may have to wait for another one. Its `admit` callback runs after that wait, in the
-    same step as the change begins, and raises to prevent it: that is where leadership is checked.
+    A change may have to wait for another one that is *restructuring* the log, such as a truncation.
+    The change's `admit` callback runs after that wait, immediately before the change begins, and
+    raises to prevent it. That is where leadership is checked.
 
     Attributes:
         checked_epoch: The leader epoch for which the log was last found fit to lead, or -1 if it
-            has not been since it was opened.
+            has not been checked since it was opened.
     """
 
     _state: LogState
@@ -87,6 +88,7 @@ class PartitionLog(Log):
             state, self._guard, self._restructuring, lambda: self._resources
         )
         if not state.config.presence.has_clients:
+            # The log of a hidden topic keeps no file open between two uses.
             self._guard.on_idle = self._release
             self._release()
 
@@ -219,6 +221,11 @@ class PartitionLog(Log):
             )
 
     def read_now(self, offset: int, max_bytes: int, isolation: FetchIsolation) -> bytes | None:
+        """Returns all readable batches from `offset` on if they are in memory and fit, or else None.
+
+        A consumer of a diskless log gets them from cached WAL files. Every other reader gets them
+        from the leader's recent appends.
+        """
         state = self._state
         if not self._guard.online or offset < state.local_log_start_offset:
             return None
@@ -272,17 +279,19 @@ class PartitionLog(Log):
         origin: AppendOrigin = AppendOrigin.CLIENT,
         admit: Callable[[], None] = admit_always,
     ) -> AppendInfo:
-        """Checks and appends record batches. Offsets and leader epoch are set, except with origin REPLICATION.
+        """Checks and appends record batches, and returns their offsets.
 
-        Does not wait for the disk unless `flush.messages` says so. `records` is neither modified nor kept. A
-        client's batch that is in the log already is not appended again; the response is the first one's.
+        The batches get their offsets and `leader_epoch` here, except with the origin REPLICATION.
+        The call does not wait for the disk unless `flush.messages` requires it. `records` is
+        neither modified nor kept. A client's batch that is in the log already is not appended
+        again, and gets the result of its first append.
 
         Raises:
-            CorruptRecordError: CRC, magic or structure (CORRUPT_MESSAGE).
+            CorruptRecordError: The CRC, magic or structure is wrong (CORRUPT_MESSAGE).
             StaleLeaderEpochError: `leader_epoch` is below the log's.
             RecordTooLargeError, RecordListTooLargeError, InvalidRecordError, InvalidTimestampError,
             OutOfOrderSequenceError, InvalidProducerEpochError, InvalidTxnStateError,
-            TransactionCoordinatorFencedError, OffsetsOutOfOrderError: see `log.errors`; each has
+            TransactionCoordinatorFencedError, OffsetsOutOfOrderError: See `log.errors`; each has a
                 `kafka_error_code`.
         """
         self._guard.check()
@@ -298,8 +307,9 @@ class PartitionLog(Log):
         return info
 
     async def skip_to(self, offset: int, *, leader_epoch: int, admit: Callable[[], None]) -> None:
-        """Durably fills the log up to an offset with batches that have no records, so that no
-        record gets those offsets. Idempotent.
+        """Durably fills the log up to `offset` with batches that have no records. Idempotent.
+
+        No record can then get one of the skipped offsets.
         """
         while self.log_end_offset < offset:
             batch = filler(range(self.log_end_offset, offset), leader_epoch)
@@ -322,15 +332,18 @@ class PartitionLog(Log):
     def set_high_watermark(self, offset: int) -> int:
         """Moves the high watermark, kept between log start and log end; returns the result."""
         state = self._state
-        kept = max(state.log_start_offset, min(offset, state.log_end_offset))
-        if kept != state.high_watermark:
-            state.high_watermark = kept
-            state.producers.on_high_watermark(kept)
+        clamped = max(state.log_start_offset, min(offset, state.log_end_offset))
+        if clamped != state.high_watermark:
+            state.high_watermark = clamped
+            state.producers.on_high_watermark(clamped)
             self.waiters.wake()
-        return kept
+        return clamped
 
     async def truncate_to(self, offset: int, *, admit: Callable[[], None] = admit_always) -> bool:
-        """Durably drops the batches from the one that holds `offset` on; True when something was dropped."""
+        """Durably drops the batch that holds `offset` and all later ones. Returns whether any went.
+
+        If `offset` is below the first segment, the log is emptied and restarts there.
+        """
         async with self._restructuring:
             admit()
             with self._guard:
@@ -338,12 +351,12 @@ class PartitionLog(Log):
                 state.recent.appends.clear()
                 offset = batch_start(state, offset)
                 await self._compactor.before_truncation(offset)
-                start = min(state.log_start_offset, offset)
+                new_log_start = min(state.log_start_offset, offset)
                 if offset < state.segments.first.base_offset:
-                    await self._restart(offset, start)
+                    await self._restart(offset, new_log_start)
                     dropped = True
                 else:
-                    state.log_start_offset = start
+                    state.log_start_offset = new_log_start
                     state.first_local_offset = min(state.first_local_offset, offset)
                     dropped = await truncate_log(state, offset)
         self.waiters.wake()
@@ -393,7 +406,10 @@ class PartitionLog(Log):
             self._state.may_lack_records = False
 
     async def complete_leader_epochs(self, older: Iterable[LeaderEpochEntry]) -> None:
-        """Adds the epochs of the remote part, of the same lineage, durably. Idempotent."""
+        """Durably adds `older` epochs, from remote storage, before the log's own. Idempotent.
+
+        They must be of the same lineage as the log.
+        """
         state = self._state
         if add_older_entries(state.leader_epochs, older):
             state.leader_epochs.truncate_from_start(state.log_start_offset)
@@ -419,17 +435,24 @@ class PartitionLog(Log):
         return preview_retention(self._state, expiry_time_ms(self._resources.clock))
 
     async def apply_local_retention(self) -> int:
+        """Runs one retention pass, and returns the number of deleted segments.
+
+        A rise of the log start is first declared to the audit, so that it is known to be on
+        purpose.
+        """
         segments = self._state.segments
         if len(segments) == 1 and not segments.size_bytes:
             return 0
         with self._guard:
-            start = start_after_retention(self._state, expiry_time_ms(self._resources.clock))
-        if start > self.log_start_offset:
-            await self._resources.declare_starts([(self.topic_id_partition, start)])
+            new_log_start = start_after_retention(
+                self._state, expiry_time_ms(self._resources.clock)
+            )
+        if new_log_start > self.log_start_offset:
+            await self._resources.declare_starts([(self.topic_id_partition, new_log_start)])
         async with self._restructuring:
             with self._guard:
                 deleted = sum(
-                    self._apply_retention_rule(reason, start) for reason in RetentionReason
+                    self._apply_retention_rule(reason, new_log_start) for reason in RetentionReason
                 )
         if deleted:
             self.waiters.wake()
@@ -480,13 +503,17 @@ class PartitionLog(Log):
         self.waiters.note_change()
 
     async def close(self) -> None:
-        """Flushes, takes a producer snapshot and releases every descriptor. Nothing may be called afterwards."""
+        """Flushes, takes a producer snapshot and releases every descriptor.
+
+        Nothing may be called afterwards.
+        """
         state = self._state
         try:
             if self._guard.online:
                 with self._guard:
                     state.producers.map_end_offset = state.log_end_offset
                     write_snapshot(state.directory, state.producers)
+                    # If finishing wrote index entries, the flush must cover them.
                     if state.segments.active.finish():
                         state.finished.append(state.segments.active)
                     await self.flush()
@@ -502,12 +529,15 @@ class PartitionLog(Log):
     async def switch_to(
         self, final: Path, log_dir: LogDir, copy: LogCopy, resources: LogResources
     ) -> None:
-        """Finishes a copy while appends wait, then switches to it. References to this log stay valid.
+        """Finishes a copy to another log dir while appends wait, and then continues in the copy.
+
+        References to this log stay valid.
 
         Args:
-            log_dir: The containing log dir, which gets the log's checkpoints.
-            copy: Made by `start_copy`.
-            resources: Resources of the target log dir.
+            final: The directory in which the log continues.
+            log_dir: The target log dir, which gets the log's checkpoints.
+            copy: The result of `start_copy`.
+            resources: The resources of the target log dir.
 
         Raises:
             LogStorageError: The log could not be read; it stays where it is.
@@ -525,12 +555,12 @@ class PartitionLog(Log):
                     log_dir=log_dir,
                     resources=resources,
                 )
-                left = self._state.segments
+                old_segments = self._state.segments
                 # Operations waiting for a lock or a thread continue with the new files and the new disk.
                 self._state.switch_to_files_of(installed)
                 self._guard.move_to(resources.guard)
                 self._resources = resources
-            for segment in left:
+            for segment in old_segments:
                 segment.release()
 
     async def retire(self) -> None:
@@ -543,13 +573,18 @@ class PartitionLog(Log):
         self._state.epochs_saved = False
 
     def _apply_retention_rule(self, reason: RetentionReason, declared_start: int) -> int:
+        """Deletes the segments that breach one retention rule, and returns their number.
+
+        The log start rises too, unless segments are copied to remote storage. It never passes
+        `declared_start`.
+        """
         state = self._state
         deleted = delete_expired_segments(state, self._resources, reason, declared_start)
         if deleted:
-            first = state.segments.first.base_offset
-            state.first_local_offset = max(state.first_local_offset, first)
-            if not state.config.copied_to_remote and first > state.log_start_offset:
-                self._advance_log_start(first)
+            first_base_offset = state.segments.first.base_offset
+            state.first_local_offset = max(state.first_local_offset, first_base_offset)
+            if not state.config.copied_to_remote and first_base_offset > state.log_start_offset:
+                self._advance_log_start(first_base_offset)
         return deleted
 
     async def _restart(
@@ -559,6 +594,7 @@ class PartitionLog(Log):
         epochs: Iterable[LeaderEpochEntry] = (),
         producer_snapshot: bytes | None = None,
     ) -> None:
+        """Empties the log durably, so that the next record gets `offset`. The caller holds the lock."""
         state = self._state
         state.recent.appends.clear()
         await self._compactor.before_truncation(0)
@@ -574,6 +610,7 @@ class PartitionLog(Log):
             segment.release()
 
     def _moved(self) -> None:
+        """Wakes the waiters. Without replication, it first raises the high watermark to the log end."""
         state = self._state
         if not self._replicated and state.high_watermark != state.log_end_offset:
             state.high_watermark = state.log_end_offset

@@ -12,16 +12,18 @@ type Slot = str | KafkaUuid
 
 
 class Presence(NamedTuple):
-    """`LIVE` or `DELETED`. Both are replicated, elect leaders, move and are tiered.
+    """Whether a topic is `LIVE`, or `DELETED` and hidden in the trash.
+
+    Topics of both presences are replicated, elect leaders, move and are tiered.
 
     Attributes:
-        owns_name: Requests, directories and checkpoint files find it by name. Otherwise another
-            topic may have that.
-        has_clients: Its logs count in lag and usage. Otherwise they open after others, and hold no
-            file between two uses.
+        owns_name: Requests, directories and checkpoint files find the topic by its name. Otherwise
+            another topic may have that name.
+        has_clients: The topic's logs count in lag and usage. Otherwise they open after other logs,
+            and keep no file open between two uses.
         expires: Retention and compaction apply.
-        is_audited: The manager's audit records where its logs end, and what cannot be read.
-            Otherwise its leaders tell.
+        is_audited: The manager's audit records where the topic's logs end, and what cannot be read.
+            Otherwise the partitions' leaders report that.
     """
 
     owns_name: bool

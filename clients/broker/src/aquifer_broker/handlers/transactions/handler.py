@@ -51,7 +51,10 @@ class _NamesProducer(Protocol):
 
 
 def client_error(error: TransactionError, *, knows_fenced: bool) -> ErrorCode:
-    """The error code for a request version that may predate PRODUCER_FENCED (KIP-588)."""
+    """Returns the code of `error` in a form that the client's request version knows.
+
+    `knows_fenced` is False for a version that predates PRODUCER_FENCED (KIP-588).
+    """
     if error.kafka_error_code is ErrorCode.producer_fenced and not knows_fenced:
         return ErrorCode.invalid_producer_epoch
     return error.kafka_error_code
@@ -99,32 +102,43 @@ class AddPartitionsToTxnHandler(ApiHandler):
         *,
         add: bool,
     ) -> list[AddPartitionsToTxnTopicResult]:
+        """Verifies that partitions are in a transaction, and returns an error code for each.
+
+        With `add`, the partitions are added to the transaction first. If any partition is unknown
+        or belongs to a link, the coordinator is not asked, and the other partitions get
+        OPERATION_NOT_ATTEMPTED.
+
+        Args:
+            key: The transactional id.
+        """
         codes = {
             (topic.name, index): ErrorCode.unknown_topic_or_partition
             for topic in topics
             for index in topic.partitions
         }
-        known = {
+        existing = {
             topic.id_of(index)
             for name, index in codes
             if (topic := self._services.view.topic(name)) and topic.partition(index)
         }
-        results = dict.fromkeys(known, ErrorCode.operation_not_attempted)
+        results = dict.fromkeys(existing, ErrorCode.operation_not_attempted)
         # A linked partition has no log that could take the marker.
         linked = [
             partition
-            for partition in known
+            for partition in existing
             if (topic := self._services.view.topic(partition.topic))
             and is_being_copied(topic.configs)
         ]
         results |= dict.fromkeys(linked, ErrorCode.policy_violation)
-        if len(known) == len(codes) and not linked:
+        if len(existing) == len(codes) and not linked:
             try:
                 results = await self._services.transactions.coordinator.verify(
-                    key, producer, known, add=add
+                    key, producer, existing, add=add
                 )
             except TransactionError as error:
-                results = dict.fromkeys(known, client_error(error, knows_fenced=call.version >= 2))
+                results = dict.fromkeys(
+                    existing, client_error(error, knows_fenced=call.version >= 2)
+                )
         codes |= {(tip.topic, tip.partition): code for tip, code in results.items()}
         return [
             {
@@ -174,6 +188,7 @@ class TxnOffsetCommitHandler(OffsetCommitting[TxnOffsetCommitRequest]):
     async def _commit(
         self, call: Call[TxnOffsetCommitRequest], offsets: Sequence[GroupOffset]
     ) -> ErrorCode:
+        """Stages offsets in the producer's transaction, and returns one error code for all of them."""
         body = call.body
         identity = MemberIdentity(
             member_id=body.member_id, group_instance_id=body.group_instance_id
@@ -189,6 +204,7 @@ class TxnOffsetCommitHandler(OffsetCommitting[TxnOffsetCommitRequest]):
                 add=call.version >= 5,
             )
         except TransactionError as error:
+            # Versions below 4 predate TRANSACTION_ABORTABLE (KIP-890).
             if error.kafka_error_code is ErrorCode.transaction_abortable and call.version < 4:
                 return ErrorCode.invalid_txn_state
             if error.kafka_error_code is ErrorCode.concurrent_transactions:
@@ -196,13 +212,15 @@ class TxnOffsetCommitHandler(OffsetCommitting[TxnOffsetCommitRequest]):
             return client_error(error, knows_fenced=False)
         return ErrorCode.none
 
-    async def _check_ids(self, key: str, group_id: str) -> None:
+    async def _check_ids(self, transactional_id: str, group_id: str) -> None:
+        """Raises `TransactionError` if either id, or both together, are too long to be stored."""
         with coordinator_errors():
             await self._services.groups.check_id(group_id)
-            check(TRANSACTIONAL_ID, len(key.encode()), ErrorCode.invalid_request)
-            # A stored group with a longer id has one that compresses.
+            check(TRANSACTIONAL_ID, len(transactional_id.encode()), ErrorCode.invalid_request)
+            # A longer group id has passed `check_id` only because the database holds it already.
+            # Such an id compresses, so the limit on both ids together is not applied to it.
             if (group_bytes := stored_id_bytes(group_id)) <= GROUP_ID.most:
-                size_bytes = stored_id_bytes(key) + group_bytes
+                size_bytes = stored_id_bytes(transactional_id) + group_bytes
                 check(TRANSACTIONAL_AND_GROUP_ID, size_bytes, ErrorCode.invalid_group_id)
 
 
@@ -246,6 +264,7 @@ class WriteTxnMarkersHandler:
         return {"markers": markers}
 
     async def _write(self, marker: WritableTxnMarker) -> WritableTxnMarkerResult:
+        """Writes one marker to all of its partitions, and returns an error code for each."""
         codes = await self._markers.write(
             _producer(marker),
             {(topic.name, index) for topic in marker.topics for index in topic.partition_indexes},

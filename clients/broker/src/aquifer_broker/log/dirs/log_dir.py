@@ -259,10 +259,10 @@ def read_topic_id(directory: Path) -> KafkaUuid | None:
 
 
 def is_emptied(directory: Path) -> bool:
-    """Whether a partition's directory is missing, or somebody else has removed its segments. Blocks.
+    """Whether a partition's directory is missing, or has lost all its segments unexpectedly. Blocks.
 
-    Before the broker itself removes the last segment of a tiered log, it writes the
-    `REMOTE_CHECK_NAME` marker. A directory with that marker does not count as emptied.
+    A directory with the `REMOTE_CHECK_NAME` marker does not count, because the marker is a sign
+    that the broker itself has removed the last segment.
     """
     try:
         with os.scandir(directory) as entries:

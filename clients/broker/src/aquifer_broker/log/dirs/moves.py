@@ -73,16 +73,18 @@ class LogMoves:
             LogStorageError: The target is offline.
         """
         key = _key(log)
-        known = self._moves.get(key)
-        if known is not None and known.target is target:
+        running = self._moves.get(key)
+        if running is not None and running.target is target:
             return
         await self.cancel(key)
         if log.directory.parent == target.path:
             return
         with target.guard, needs_free_file(target.path):
-            future = await on_disk(target.make_future, partition_directory(*key))
-        copy = log.start_copy(future)
-        task = asyncio.create_task(self._run(log, target, copy, future), name=f"move {future.name}")
+            future_directory = await on_disk(target.make_future, partition_directory(*key))
+        copy = log.start_copy(future_directory)
+        task = asyncio.create_task(
+            self._run(log, target, copy, future_directory), name=f"move {future_directory.name}"
+        )
         self._moves[key] = _Move(log, target, copy, task)
 
     async def cancel(self, key: tuple[str, int]) -> None:
@@ -97,8 +99,12 @@ class LogMoves:
             await self.cancel(key)
 
     async def _run(self, log: PartitionLog, target: LogDir, copy: LogCopy, future: Path) -> None:
+        """Copies a log into the directory `future` in rounds, and then switches the log to the copy.
+
+        A failure is logged. Whatever remains of `future` is removed at the end.
+        """
         key = _key(log)
-        left = log.directory
+        old_directory = log.directory
         try:
             with target.guard, needs_free_file(target.path):
                 for _ in range(_ROUNDS):
@@ -109,7 +115,7 @@ class LogMoves:
             logger.info(
                 "log_moved", partition=str(log.topic_id_partition), log_dir=str(target.path)
             )
-            await self._moved(log, target, left)
+            await self._moved(log, target, old_directory)
         except AquiferError as error:
             logger.error("log_move_failed", partition=str(log.topic_id_partition), error=str(error))
         finally:

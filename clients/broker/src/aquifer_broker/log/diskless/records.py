@@ -43,10 +43,15 @@ class RecordSource(Protocol):
 
 
 class WalRecords(ABC):
-    """The batches of a log that are in WAL files. Every log has one, whatever the topic's current mode.
+    """The batches of a log that are in WAL files. Every log has one, whatever the topic's mode.
+
+    A `segment` here is the in-memory index of one segment's batches, and `batches` is a range of
+    batch numbers in it. Records are *released* once they are proven to be tiered or deleted, so
+    that they need no WAL file.
 
     Attributes:
-        source: Set when the partition is hosted by a broker with access to WAL files.
+        source: Reads the batches. It is set when the partition is hosted by a broker with access to
+            WAL files.
         recorded_start: The log start offset that the metadata service is known to have.
     """
 
@@ -67,8 +72,9 @@ class WalRecords(ABC):
 
     @abstractmethod
     def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
-        """The segment and the batch numbers that a consumer may read from an offset on, or None if
-        those records are not in WAL files.
+        """Returns the segment and the batch numbers that a consumer may read from `offset` on.
+
+        Returns None if those records are not in WAL files.
         """
 
     @abstractmethod
@@ -81,7 +87,7 @@ class WalRecords(ABC):
 
     @abstractmethod
     def _replace(self, segment: WalBatches, lost: Iterable[int]) -> None:
-        """Puts `segment.without(lost)` in its place, if it is still there."""
+        """Replaces `segment`, if the log still has it, by a copy with fillers for the `lost` batches."""
 
     @property
     def floor(self) -> int:
@@ -123,11 +129,11 @@ class WalRecords(ABC):
         return frozenset(files)
 
     def offsets_in(self, files: Container[WalFileId | None]) -> list[range]:
-        """The committed offsets that are neither tiered nor deleted, and that these files hold."""
-        first = max(self.released_offset, self._state.log_start_offset)
+        """Returns the ranges of committed offsets in `files` that are neither tiered nor deleted."""
+        first_needed_offset = max(self.released_offset, self._state.log_start_offset)
         return merged(
             range(
-                max(first, segment.offsets[number]),
+                max(first_needed_offset, segment.offsets[number]),
                 min(segment.offsets[number + 1], self._state.high_watermark),
             )
             for segment in self.segments
@@ -136,19 +142,24 @@ class WalRecords(ABC):
         )
 
     def give_up(self, segment: WalBatches, lost: Iterable[range]) -> None:
-        """Replaces the batches that end in the `lost` offsets with fillers, for reading and
-        tiering. Reads in progress are repeated.
+        """Replaces the batches that end in the `lost` offset ranges with fillers.
+
+        A *filler* is a control batch that spans the same offsets. Reads and tiering then get the
+        fillers, and reads in progress are repeated.
         """
-        numbers = (
+        lost_batch_numbers = (
             number
             for gap in lost
             for number in range(segment.number_of(gap.start), segment.number_of(gap.stop))
             if segment.files[number]
         )
-        self._replace(segment, numbers)
+        self._replace(segment, lost_batch_numbers)
 
     def read_now(self, offset: int, max_bytes: int, isolation: FetchIsolation) -> bytes | None:
-        """See `Log.read_now`."""
+        """Returns all readable batches from `offset` on, without I/O, or else None.
+
+        They must all be in memory, in one segment, and fit in `max_bytes`.
+        """
         if (located := self.locate(offset, isolation)) is None or self.source is None:
             return None
         segment, batches = located
@@ -159,7 +170,11 @@ class WalRecords(ABC):
         return records if len(records) == size_bytes > 0 else None
 
     def prepare(self, offset: int, isolation: FetchIsolation, reach_bytes: int) -> Missing | None:
-        """The download, if any, that a read at an offset needs for its first batch or for `reach_bytes`."""
+        """Starts the download that a read at `offset` needs, and returns it; None if there is none.
+
+        The download is for the batches within `reach_bytes` of the offset, and at least for the
+        first.
+        """
         segment, batches = self.locate(offset, isolation) or (None, range(0))
         if segment is None or not batches or self.source is None:
             return None
@@ -168,7 +183,10 @@ class WalRecords(ABC):
     async def read(
         self, located: Located, max_bytes: int, *, min_one_batch: bool, isolation: FetchIsolation
     ) -> LogRead:
-        """Reads the batches that `locate` found, like `Log.read`."""
+        """Reads the batches that `locate` found, up to `max_bytes`.
+
+        A first batch that exceeds `max_bytes` is returned only with `min_one_batch`.
+        """
         segment, batches = located
         available_bytes = segment.size_of(batches)
         in_older_segment = self._state.upper_bound(isolation) > self._end_of(segment)
@@ -184,7 +202,12 @@ class WalRecords(ABC):
         return LogRead(records, offsets, aborted, available_bytes, in_older_segment)
 
     async def records(self, segment: WalBatches, batches: range) -> bytes:
-        """See `RecordSource.read`."""
+        """Reads at least the first of `batches`, and possibly the following ones.
+
+        Raises:
+            OffsetOutOfRangeError: The batches have left the local log.
+            UnavailableError: They cannot be read now, or this broker cannot reach WAL files.
+        """
         if self.source is None:
             raise UnavailableError(
                 f"{self._state.topic_id_partition} has diskless records, but this broker cannot reach"

@@ -17,11 +17,11 @@ from aquifer_broker.log.values import TimestampAndOffset
 async def search_batches(
     state: BaseState, log: WalRecords, segment: WalBatches, timestamp_ms: int
 ) -> TimestampAndOffset | None:
-    """A segment's first readable record at or after a time."""
+    """Returns a segment's first readable record at or after `timestamp_ms`, or None."""
     start_offset = state.local_log_start_offset
-    for number in _readable(state, segment):
-        if segment.max_timestamps[number] >= timestamp_ms:
-            data = await log.records(segment, range(number, number + 1))
+    for batch_number in _readable(state, segment):
+        if segment.max_timestamps[batch_number] >= timestamp_ms:
+            data = await log.records(segment, range(batch_number, batch_number + 1))
             if match := await on_disk(in_batch, RecordBatch(data), start_offset, timestamp_ms):
                 return with_epoch(state, match)
     return None
@@ -33,9 +33,11 @@ async def find_newest(
     search: Callable[[int], Awaitable[TimestampAndOffset | None]],
     min_ms: int = -1,
 ) -> TimestampAndOffset | None:
-    """Finds the record with the largest readable timestamp, using `search`.
+    """Returns the readable record with the largest timestamp, or None if no record has one.
 
-    `min_ms` is the largest timestamp outside these segments.
+    Args:
+        search: Finds the log's first record at or after a timestamp.
+        min_ms: The largest timestamp in the parts of the log outside `segments`.
     """
     while True:
         newest_ms = min_ms
@@ -43,11 +45,13 @@ async def find_newest(
             batches = _readable(state, segment)
             times_ms = segment.max_timestamps[batches.start : batches.stop]
             newest_ms = max(newest_ms, max(times_ms, default=-1))
-        # The local log start rises if the search finds that a WAL file is gone.
+        # If the search finds that a WAL file is gone, the local log start rises. The loop then
+        # repeats with the batches that are still readable.
         with suppress(OffsetOutOfRangeError):
             return await search(newest_ms) if newest_ms >= 0 else None
 
 
 def _readable(state: BaseState, segment: WalBatches) -> range:
+    """Returns the numbers of a segment's batches between the local start and the high watermark."""
     segment.check()
     return range(*map(segment.number_of, (state.local_log_start_offset, state.high_watermark)))

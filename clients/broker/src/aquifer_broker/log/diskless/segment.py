@@ -32,17 +32,25 @@ class DisklessSegment(WalBatches):
         super().__init__(segment.base_offset, started_ms)
         self.segment = segment
         self._file_bytes = 0
+        # For each broker that wrote WAL files, the highest coordinates in this segment.
         self._latest_by_writer: dict[int, Coordinates] = {}
 
     @classmethod
     def scan(cls, segment: LogSegment, started_ms: int) -> DisklessSegment:
-        """Summarizes the leading placeholders and control batches of a segment. Blocks."""
+        """Returns a summary of the leading placeholders and control batches of a segment. Blocks.
+
+        The scan stops at the first batch with inline records, or at corruption. `is_complete` is
+        then False.
+        """
         summary, position = cls(segment, started_ms), -1
         try:
+            # Read window by window, until the file ends or a window has no whole batch.
             while position < summary._file_bytes < segment.size_bytes:
                 position = summary._file_bytes
                 for batch in iter_batches(segment.log_file.read_now(position, _WINDOW_BYTES)):
                     if is_placeholder(batch):
+                        # An epoch of 0 or more marks the segment as diskless, even if this
+                        # placeholder turns out to be corrupt.
                         summary.newest_epoch = max(summary.newest_epoch, 0)
                     elif not batch.is_control:
                         return summary
@@ -83,7 +91,12 @@ class DisklessSegment(WalBatches):
     def add_placeholder(
         self, appended: AppendedBatch, stored: Coordinates, leader_epoch: int, *, is_stamped: bool
     ) -> None:
-        """Records the next batch of the file, which is a placeholder."""
+        """Records the next batch of the file, which is a placeholder.
+
+        Args:
+            stored: Where the real batch is in a WAL file.
+            is_stamped: Whether the batch has the log's append time (LogAppendTime).
+        """
         base_offset, last_offset, file_bytes, max_timestamp_ms = appended
         file, position, size_bytes, crc = stored
         place = PLACE.pack(position, crc, last_offset - base_offset, leader_epoch, is_stamped)
@@ -99,8 +112,10 @@ class DisklessSegment(WalBatches):
         self._file_bytes += batch.size_bytes
 
     def find(self, wanted: Coordinates) -> int | None:
-        """The number of the batch with these coordinates, like `search`, but in constant time for a
-        commit that arrives in order.
+        """Returns the number of the batch with these coordinates, or None.
+
+        A batch that comes after all known batches of its writer is new, so the usual case needs no
+        search.
         """
         latest = self._latest_by_writer.get(wanted.file.broker_id)
         return None if latest is None or wanted > latest else self.search(wanted)
