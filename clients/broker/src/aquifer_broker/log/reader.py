@@ -17,13 +17,14 @@ async def read_log(
     min_one_batch: bool,
     isolation: FetchIsolation,
 ) -> LogRead:
-    """Reads file bytes from the batch that holds an offset, of one segment.
+    """Reads the file bytes of one segment, from the batch that holds `fetch_offset`.
 
-    Only the size limit can truncate the last batch, never the offset bound.
+    Only the size limit can truncate the last batch, never the isolation's offset bound.
 
-    For a consumer, empty batches at the start count as a gap: KafkaJS, Sarama and kafka-go do not
-    get past a response without records. If no records follow, it gets the last empty batch, which
-    takes its position to the bound. A follower (LOG_END) gets them all, for their producer state.
+    For a consumer, empty batches at the start are skipped like a gap in the offsets, because
+    KafkaJS, Sarama and kafka-go do not get past a response without records. If no records follow,
+    the consumer gets the last empty batch, which takes its position to the bound. A follower
+    (LOG_END) gets all empty batches, because it needs their producer state.
 
     Raises:
         OffsetOutOfRangeError: The offset is outside the local log.
@@ -38,21 +39,24 @@ async def read_log(
     located = _locate(state, fetch_offset, bound, isolation) if fetch_offset < bound else None
     if located is None:
         return LogRead(records=b"", offsets=offsets, aborted_transactions=aborted)
-    segment, position, first_end, first_offset = located
-    segment_end = state.end_of(segment)
-    end = segment.size_bytes if bound >= segment_end else segment.position_of(bound)
-    size = min(max_bytes, end - position)
-    if size < first_end - position:
+    segment, position, first_batch_end, first_offset = located
+    segment_end_offset = state.end_of(segment)
+    end_position = segment.size_bytes if bound >= segment_end_offset else segment.position_of(bound)
+    size = min(max_bytes, end_position - position)
+    if size < first_batch_end - position:
         # A batch larger than the limit is returned alone, or not at all.
-        size = first_end - position if min_one_batch and first_end <= end else 0
-    elif isolation is FetchIsolation.LOG_END and position + size < end:
-        # A follower would drop the rest, which with large batches is up to half of what is sent.
+        size = (
+            first_batch_end - position if min_one_batch and first_batch_end <= end_position else 0
+        )
+    elif isolation is FetchIsolation.LOG_END and position + size < end_position:
+        # A follower would drop a partial last batch, which can be up to half of what is sent.
         size = segment.without_partial_batch(position, size)
     if size > 0 and isolation is FetchIsolation.TXN_COMMITTED:
-        # A transaction whose marker was skipped would look unfinished, and hide its producer's next one.
+        # The list starts at the first batch returned. An aborted transaction whose marker was
+        # skipped would look unfinished to the consumer, and hide its producer's next transaction.
         aborted = _aborted(state, segment, max(fetch_offset, first_offset), position, size)
     records = await segment.log_file.read(position, size) if size > 0 else b""
-    return LogRead(records, offsets, aborted, end - position, bound > segment_end)
+    return LogRead(records, offsets, aborted, end_position - position, bound > segment_end_offset)
 
 
 def size_between(state: LogState, start_offset: int, end_offset: int) -> int:
@@ -67,27 +71,30 @@ def size_between(state: LogState, start_offset: int, end_offset: int) -> int:
 def _locate(
     state: LogState, offset: int, bound: int, isolation: FetchIsolation
 ) -> tuple[LogSegment, int, int, int] | None:
-    """The batch at which a read starts: its segment, start, end and base offset. Gaps are skipped.
+    """Returns the batch at which a read starts, or None if there is none.
 
-    A follower's read needs no base offset, and gets the fetch offset near the log end.
+    The result is the batch's segment, start position, end position and base offset. Gaps in the
+    offsets are skipped, and for a consumer so are empty batches. A follower's read needs no base
+    offset, so near the log end it gets `offset` in that place, which avoids reading the file.
     """
     is_follower = isolation is FetchIsolation.LOG_END
     active = state.segments.active
     if is_follower and (recent := active.recent_range(offset)) is not None:
         return active, *recent, offset
-    start = None
+    found = None
     for segment in state.segments.from_offset(offset):
         if segment.base_offset >= bound:
             break
         location = segment.find(offset) if is_follower else segment.find_records(offset, bound)
         if location is not None:
-            start = segment, location.position, location.end_position, location.base_offset
+            found = segment, location.position, location.end_position, location.base_offset
             if is_follower or not location.is_empty:
                 break
-    return start
+    return found
 
 
 def _logical_end(state: LogState, segment: LogSegment, bound: int) -> int:
+    """Returns the size of a segment's batches below the offset `bound`, as consumers receive them."""
     if (summary := state.segments.diskless.get(segment)) is not None:
         return summary.logical_positions[summary.number_of(bound)]
     return segment.size_bytes if bound >= state.end_of(segment) else segment.position_of(bound)
@@ -110,15 +117,16 @@ def local_aborted_transactions(
 def aborted_transactions(
     state: LogState, from_base_offset: int, fetch_offset: int, upper_bound: int
 ) -> Sequence[AbortedTransaction]:
-    """The aborted transactions that overlap [fetch_offset, upper_bound), from the indexes of the
-    segments from `from_base_offset` on.
+    """Returns the aborted transactions that overlap [fetch_offset, upper_bound).
+
+    They come from the indexes of the segments from `from_base_offset` on.
     """
     aborted: list[AbortedTransaction] = []
     for segment in state.segments.from_offset(from_base_offset):
-        chosen, complete = collect_aborted(
+        overlapping, is_complete = collect_aborted(
             segment.transaction_index.entries, fetch_offset, upper_bound
         )
-        aborted += chosen
-        if complete:
+        aborted += overlapping
+        if is_complete:
             break
     return aborted

@@ -1,5 +1,6 @@
-"""Adds the outcomes of open transactions to a snapshot that is tiered, because their markers may be
-lost before they are copied.
+"""Adds the outcomes of open transactions to a producer snapshot that is about to be tiered.
+
+The markers of those transactions are in later segments, which may be lost before they are copied.
 """
 
 from collections.abc import Callable, Iterable
@@ -20,12 +21,14 @@ def with_outcomes(
     data: bytes,
     aborted_between: Callable[[int, int], Iterable[AbortedTransaction]],
 ) -> bytes:
-    """Returns the producer snapshot `data`, taken before `offset`, with the outcome of each open
-    transaction that has since been decided.
+    """Returns the producer snapshot `data` with the outcomes of transactions decided since.
+
+    `data` is the state before `offset`. Each transaction that is open in it and has since been
+    decided is marked as committed or aborted. After corruption, `data` is returned unchanged.
     """
     try:
-        starts = [first_offset for _, _, first_offset, _ in open_transactions(data)]
-        decided = set(filter(state.producers.is_decided, starts))
+        open_first_offsets = [first_offset for _, _, first_offset, _ in open_transactions(data)]
+        decided = set(filter(state.producers.is_decided, open_first_offsets))
         if not decided:
             return data
         aborted = {transaction.first_offset for transaction in aborted_between(offset, offset)}
@@ -37,4 +40,5 @@ def with_outcomes(
             error=str(error),
         )
         return data
+    # A transaction is identified by its first offset, and True means that it was committed.
     return add_outcomes(data, {start: start not in aborted for start in decided})

@@ -75,9 +75,11 @@ def remove_stray_snapshots(directory: Path, base_offsets: Collection[int]) -> No
 def rebuild_producer_state(
     directory: Path, segments: Iterable[LogSegment], end_offset: int
 ) -> ProducerState:
-    """Rebuilds the producer state below an offset, from the newest usable snapshot and the batches after it. Blocks.
+    """Returns the producer state below `end_offset`. Blocks.
 
-    Writes missing snapshots at segment boundaries, because copying a segment needs the next segment's snapshot.
+    It loads the newest usable snapshot, and replays the batches after it. `map_end_offset` is the
+    offset up to which the state is complete. Missing snapshots at segment boundaries are written on
+    the way, because copying a segment to remote storage needs the next segment's snapshot.
     """
     producers = _newest_state(directory, end_offset)
     for segment, following in pairwise((*segments, None)):
@@ -103,6 +105,10 @@ def rebuild_producer_state(
 
 
 def _newest_state(directory: Path, end_offset: int) -> ProducerState:
+    """Loads the newest valid snapshot at or below `end_offset`, and deletes corrupt ones on the way.
+
+    Returns an empty state if there is none.
+    """
     for offset in reversed(snapshot_offsets(directory)):
         path = snapshot_path(directory, offset)
         if offset > end_offset:
@@ -116,6 +122,7 @@ def _newest_state(directory: Path, end_offset: int) -> ProducerState:
 
 
 def _replay(segment: LogSegment, producers: ProducerState, end_offset: int) -> None:
+    """Applies a segment's batches to `producers`, from its `map_end_offset` up to `end_offset`."""
     start = max(producers.map_end_offset, segment.base_offset)
     position = segment.offset_index.lookup(start).position
     location = find_batch(segment.log_file, position, start)

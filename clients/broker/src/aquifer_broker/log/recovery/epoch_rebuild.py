@@ -34,18 +34,19 @@ def scan_leader_epochs(segments: Iterable[LogSegment]) -> LeaderEpochCache:
 
 
 def add_older_entries(epochs: LeaderEpochCache, older: Iterable[LeaderEpochEntry]) -> bool:
-    """Puts entries of the same lineage before the first one known; returns whether anything changed.
+    """Inserts the entries of `older` that precede the first of `epochs`. Returns whether any did.
 
-    An older start of the first epoch known counts too: local segments may begin in the middle of an epoch.
+    They must be of the same lineage. An earlier start of the first known epoch counts too, because
+    local segments may begin in the middle of an epoch.
     """
-    before = epochs.entries
+    original_entries = epochs.entries
     first = epochs.earliest
-    fitting = [
+    preceding = [
         entry
         for entry in older
         if first is None or (entry.epoch <= first.epoch and entry.start_offset < first.start_offset)
     ]
     epochs.clear()
-    for entry in (*fitting, *before):
+    for entry in (*preceding, *original_entries):
         epochs.assign(entry.epoch, entry.start_offset)
-    return epochs.entries != before
+    return epochs.entries != original_entries

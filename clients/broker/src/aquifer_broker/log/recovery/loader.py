@@ -97,22 +97,29 @@ def _load(
     segments: list[LogSegment],
     now_ms: int,
 ) -> LogState:
+    """Recovers `segments`, and builds the log's state from them and from the checkpoints.
+
+    It settles the log's start and end, then its leader epochs, and then its producer state. A log
+    without segments gets an empty one at its start offset.
+    """
     saved_epochs = _load_epochs(directory)
     epochs = LeaderEpochCache(saved_epochs or ())
-    recovered = _recover(directory, config, segments, epochs, checkpoints)
-    start = checkpoints.log_start_offset or 0
-    end_offset = segments[-1].next_offset() if segments else start
-    if segments and end_offset < start:
-        logger.warning("log_ends_below_its_start", directory=str(directory), log_start_offset=start)
+    was_recovered = _recover(directory, config, segments, epochs, checkpoints)
+    log_start = checkpoints.log_start_offset or 0
+    end_offset = segments[-1].next_offset() if segments else log_start
+    if segments and end_offset < log_start:
+        logger.warning(
+            "log_ends_below_its_start", directory=str(directory), log_start_offset=log_start
+        )
         _drop(directory, config, segments)
     may_lack_records = _may_lack_records(directory, config, lost=not segments)
     if segments:
         epochs = _with_local_epochs(
-            directory, segments, epochs, start, known=saved_epochs is not None
+            directory, segments, epochs, log_start, known=saved_epochs is not None
         )
     else:
-        end_offset = start
-        segments.append(LogSegment(directory, start, config, now_ms=now_ms, create=True))
+        end_offset = log_start
+        segments.append(LogSegment(directory, log_start, config, now_ms=now_ms, create=True))
         remove_snapshots_above(directory, -1)
         # After a power cut, a directory without a segment would look as if somebody had emptied it.
         fsync_directory(directory)
@@ -120,12 +127,13 @@ def _load(
     segments[-1].start_growing()
     first_base = segments[0].base_offset
     if not config.tiered:
-        start = max(start, first_base)
+        log_start = max(log_start, first_base)
     epochs.truncate_from_end(end_offset)
-    kept = start
+    # Deleted records that wait to be tiered for the trash begin at the earliest saved epoch.
+    kept_start = log_start
     if config.tiers_deleted_records and epochs.earliest is not None:
-        kept = min(start, max(first_base, epochs.earliest.start_offset))
-    epochs.truncate_from_start(kept)
+        kept_start = min(log_start, max(first_base, epochs.earliest.start_offset))
+    epochs.truncate_from_start(kept_start)
     remove_snapshots_above(directory, end_offset)
     remove_stray_snapshots(directory, {segment.base_offset for segment in segments})
     producers = rebuild_producer_state(directory, segments, end_offset)
@@ -135,7 +143,7 @@ def _load(
         # Few segments are read later, and those reopen their files.
         segment.release()
     loaded.summarize(loaded.active)
-    high_watermark = max(start, first_base, min(checkpoints.high_watermark, end_offset))
+    high_watermark = max(log_start, first_base, min(checkpoints.high_watermark, end_offset))
     producers.on_high_watermark(high_watermark)
     return LogState(
         topic_id_partition=topic_id_partition,
@@ -144,11 +152,11 @@ def _load(
         segments=loaded,
         producers=producers,
         leader_epochs=epochs,
-        log_start_offset=start,
-        first_local_offset=max(kept, first_base),
+        log_start_offset=log_start,
+        first_local_offset=max(kept_start, first_base),
         log_end_offset=end_offset,
         high_watermark=high_watermark,
-        recovery_point=min(checkpoints.recovery_point, end_offset) if recovered else end_offset,
+        recovery_point=min(checkpoints.recovery_point, end_offset) if was_recovered else end_offset,
         epochs_saved=epochs.entries == saved_epochs,
         may_lack_records=may_lack_records,
         cleaned=CleanerCheckpoint.load(directory, segments[-1].base_offset),
@@ -157,6 +165,7 @@ def _load(
 
 
 def _remove_leftovers(directory: Path) -> None:
+    """Deletes the temporary files that a crash has left, and indexes that have no `.log` file."""
     for path in list(directory.iterdir()):
         if path.suffix in _LEFTOVER_SUFFIXES:
             path.unlink(missing_ok=True)
@@ -175,10 +184,10 @@ def _base_offsets(directory: Path) -> list[int]:
 
 
 def _may_lack_records(directory: Path, config: LogConfig, *, lost: bool) -> bool:
-    """Whether remote storage may have records that are missing locally: all segments are missing,
-    or some were dropped.
+    """Whether remote storage may have records that the local log has lost.
 
-    The marker is written before a segment is created, so a recreated log is still recognized after a crash.
+    A marker file records that segments were dropped, or that all were missing (`lost`). The marker
+    is written before a segment is created, so a recreated log is still recognized after a crash.
     """
     if lost and config.tiered:
         require_check(directory)
@@ -205,18 +214,21 @@ def _with_local_epochs(
     *,
     known: bool,
 ) -> LeaderEpochCache:
-    """The epochs, completed where the local log has older ones: every batch names its epoch.
+    """Returns `epochs`, completed with any older epochs from the headers of the local batches.
 
-    The checkpoint may be lost, or truncated at a log start that a crash left unrecorded. Tiering
-    restores the remote-only epochs.
+    The checkpoint may be lost (`known` is False), or truncated at a log start that a crash left
+    unrecorded. `start` is the checkpointed log start. Tiering restores the epochs that are only in
+    remote storage.
     """
     earliest = epochs.earliest if known else None
     if earliest is not None and earliest.start_offset <= max(start, segments[0].base_offset):
         return epochs
-    older = segments
+    segments_to_scan = segments
     if earliest is not None:
-        older = [segment for segment in segments if segment.base_offset < earliest.start_offset]
-    scanned = scan_leader_epochs(older)
+        segments_to_scan = [
+            segment for segment in segments if segment.base_offset < earliest.start_offset
+        ]
+    scanned = scan_leader_epochs(segments_to_scan)
     if known:
         add_older_entries(epochs, scanned.entries)
     else:
@@ -232,10 +244,11 @@ def _recover(
     epochs: LeaderEpochCache,
     checkpoints: LogCheckpoints,
 ) -> bool:
-    """Recovers the segments that may be torn or have invalid indexes, and returns whether there were any.
+    """Recovers the segments that may be torn or have invalid indexes. Returns whether there were any.
 
-    After corruption in unflushed data, later segments are dropped, because they may predate the
-    lost writes. After corruption in flushed data they are kept.
+    A segment may be *torn* if a crash has interrupted its unflushed writes. After corruption in
+    unflushed data, later segments are dropped, because they may predate the lost writes. After
+    corruption in flushed data they are kept.
     """
     recovered = False
     for index, segment in enumerate(list(segments)):
@@ -246,11 +259,11 @@ def _recover(
         producers = rebuild_producer_state(directory, segments[:index], segment.base_offset)
         write_missing_snapshot(directory, producers)
         remove_snapshots_above(directory, segment.base_offset)
-        following = segments[index + 1].base_offset if index + 1 < len(segments) else None
-        cut = recover_segment(segment, producers, epochs, following)
+        next_base_offset = segments[index + 1].base_offset if index + 1 < len(segments) else None
+        truncated_bytes = recover_segment(segment, producers, epochs, next_base_offset)
         segment.finish()
         segment.release()
-        if cut and may_be_torn:
+        if truncated_bytes and may_be_torn:
             _drop(directory, config, segments, index + 1)
             break
     return recovered
@@ -264,11 +277,16 @@ def _may_be_torn(segments: list[LogSegment], index: int, checkpoints: LogCheckpo
 
 
 def _is_sound(segment: LogSegment, *, is_last: bool) -> bool:
+    """Loads a segment's state from its indexes, and returns False if it needs recovery.
+
+    The last segment is also made the active one, and must end with a whole batch.
+    """
     try:
         segment.load_state()
         if is_last:
             segment.start_growing()
-            # Records appended after an invalid tail would be lost with it.
+            # This raises if the file ends in an invalid batch. Records appended after such a batch
+            # would be lost with it.
             segment.next_offset()
         else:
             # Few segments are read later, and those reopen their files.
@@ -280,9 +298,10 @@ def _is_sound(segment: LogSegment, *, is_last: bool) -> bool:
 
 
 def _drop(directory: Path, config: LogConfig, segments: list[LogSegment], start: int = 0) -> None:
-    """Removes segments, newest first.
+    """Deletes the segments from the index `start` on, newest first, and removes them from the list.
 
-    The loss is recorded beforehand, since a crash would leave no other trace of it.
+    A tiered log is first marked for a check against remote storage, since a crash would leave no
+    other trace of the loss.
     """
     if config.tiered and segments[start:]:
         require_check(directory)

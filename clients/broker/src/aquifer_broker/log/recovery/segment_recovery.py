@@ -21,23 +21,22 @@ def recover_segment(
     leader_epochs: LeaderEpochCache,
     following_offset: int | None = None,
 ) -> int:
-    """Truncates the segment after its last valid batch and rebuilds indexes, producer state and
-    leader epochs. Blocks.
+    """Truncates a segment after its last valid batch, and returns the bytes removed. Blocks.
+
+    The segment's indexes, the producer state and the leader epochs are rebuilt from the valid
+    batches.
 
     Args:
-        segment: Left open for appends.
-        producers: State before the segment's base offset.
-        leader_epochs: Updated with the batches' epochs.
-        following_offset: Where the next segment begins; None: this is the last.
-
-    Returns:
-        The number of bytes truncated.
+        segment: The segment, which is left open for appends.
+        producers: The state before the segment's base offset, which is updated.
+        leader_epochs: Gets the epochs of the batches.
+        following_offset: Where the next segment begins, or None if this is the last.
 
     Raises:
         OSError: The file could not be read or truncated.
     """
     segment.reset_indexes()
-    # The checksum does not cover offsets.
+    # The checksum does not cover offsets, so they are checked against the segment's range.
     bound = segment.base_offset + MAX_RELATIVE + 1 if following_offset is None else following_offset
     file, position, next_offset = segment.log_file, 0, segment.base_offset
     while True:
@@ -58,18 +57,21 @@ def recover_segment(
             leader_epochs.latest.epoch if leader_epochs.latest else -1
         ):
             leader_epochs.assign(batch.partition_leader_epoch, batch.base_offset)
-        completed = producers.apply(batch, appended, marker)
-        if completed is not None and completed.is_aborted:
-            segment.transaction_index.append(producers.aborted_transaction(completed))
+        completed_transaction = producers.apply(batch, appended, marker)
+        if completed_transaction is not None and completed_transaction.is_aborted:
+            segment.transaction_index.append(producers.aborted_transaction(completed_transaction))
         position, next_offset = location.end_position, batch.next_offset
-    cut = file.size_bytes - position
-    if cut:
+    cut_bytes = file.size_bytes - position
+    if cut_bytes:
         file.truncate(position)
-        logger.warning("segment_truncated", path=str(file.path), size_bytes=position, cut_bytes=cut)
-    return cut
+        logger.warning(
+            "segment_truncated", path=str(file.path), size_bytes=position, cut_bytes=cut_bytes
+        )
+    return cut_bytes
 
 
 def _checked(batch: RecordBatch, next_offset: int, bound: int) -> EndTxnMarker | None:
+    """Checks a batch's CRC and offsets, and returns its transaction marker if it is one."""
     validate_crc(batch)
     if batch.base_offset < next_offset or batch.next_offset > bound:
         raise CorruptRecordError(f"{batch!r} is outside {next_offset}..{bound - 1}")

@@ -34,8 +34,9 @@ def batch_start(state: LogState, offset: int) -> int:
 
 
 async def truncate_log(state: LogState, offset: int) -> bool:
-    """Durably drops records at and after an offset of the local log; returns whether there were
-    any. The caller blocks appends.
+    """Durably drops the local records at and after `offset`, and returns whether there were any.
+
+    The caller keeps appends from running.
 
     Raises:
         OSError: The disk failed.
@@ -55,6 +56,10 @@ async def truncate_log(state: LogState, offset: int) -> bool:
 
 
 def _drop_tail(state: LogState, offset: int, producers: ProducerState) -> None:
+    """Deletes the records from `offset` on, and lowers all offsets of the log to match.
+
+    `producers` is the producer state below `offset`. Nothing is flushed.
+    """
     logger.info(
         "log_truncated",
         partition=str(state.topic_id_partition),
@@ -85,6 +90,7 @@ def _fsync_tail(directory: Path, descriptor: int) -> None:
 
 
 async def _rebuild_producers(state: LogState, offset: int) -> ProducerState:
+    """Returns the producer state below `offset`, from the last snapshot and the batches after it."""
     usable = (taken_at for taken_at in snapshot_offsets(state.directory) if taken_at <= offset)
     segments = state.segments.from_offset(max(usable, default=0))
     with ExitStack() as pins:
@@ -118,6 +124,7 @@ async def restart_log(
         await on_disk(_prepare_restart, state, producers, new_epochs)
     for segment in state.segments:
         _remove_now(state, segment)
+    # Every snapshot goes, except the one just written.
     remove_snapshots_above(state.directory, -1, keep=offset)
     state.segments.add(
         LogSegment(

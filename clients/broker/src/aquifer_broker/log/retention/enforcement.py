@@ -21,30 +21,34 @@ from aquifer_broker.log.state import LogState
 
 
 def start_after_retention(state: LogState, now_ms: int) -> int:
-    """The log start that a retention pass would leave.
+    """Returns the log start that a retention pass would leave, without deleting anything.
 
-    Deleting the local copies of remote segments does not move it.
+    If segments are copied to remote storage, the start stays, because only local copies are
+    deleted.
     """
     start = state.log_start_offset
     if state.config.copied_to_remote:
         return start
-    count, size_bytes = 0, state.segments.logical_bytes
+    expired_count, size_bytes = 0, state.segments.logical_bytes
     for reason in RetentionReason:
-        left = islice(_summaries(state), count, None)
-        expired = decide_local_retention(left, local_policy(state, size_bytes), reason, now_ms)
-        for segment in islice(state.segments.oldest_first(), count, count + expired.segments):
+        remaining = islice(_summaries(state), expired_count, None)
+        expired = decide_local_retention(remaining, local_policy(state, size_bytes), reason, now_ms)
+        for segment in islice(
+            state.segments.oldest_first(), expired_count, expired_count + expired.segments
+        ):
             size_bytes -= state.segments.logical_bytes_of(segment)
             start = max(start, state.end_of(segment))
-        count += expired.segments
+        expired_count += expired.segments
     return start
 
 
 def delete_expired_segments(
     state: LogState, resources: LogResources, reason: RetentionReason, declared_start: int
 ) -> int:
-    """Deletes the segments that breach one retention rule and returns their number. Idempotent.
+    """Deletes the segments that breach one retention rule, and returns their number. Idempotent.
 
-    The log start does not pass `declared_start`; what has expired since is left to the next pass.
+    `declared_start` is the new log start that the audit has been told of. The log start does not
+    pass it; what has expired since is left to the next pass.
 
     Raises:
         OSError: The disk failed.
@@ -56,14 +60,14 @@ def delete_expired_segments(
         expiry_time_ms(resources.clock),
     )
     expired = islice(state.segments.oldest_first(), decision.segments)
-    doomed = list(takewhile(partial(_may_delete, state, declared_start), expired))
-    if decision.roll or len(doomed) == len(state.segments):
+    deletable = list(takewhile(partial(_may_delete, state, declared_start), expired))
+    if decision.roll or len(deletable) == len(state.segments):
         # Roll before deleting the active segment, so that there always is one.
         roll_log(state, resources, state.log_end_offset)
-    if not doomed:
+    if not deletable:
         return 0
-    delete_segments(state, resources, doomed, decision.reason.value)
-    return len(doomed)
+    delete_segments(state, resources, deletable, decision.reason.value)
+    return len(deletable)
 
 
 def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
@@ -71,14 +75,27 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
     config = state.config
     policy = replace(
         local_policy(state, state.segments.logical_bytes),
+        # Deleting the local copy of a remote segment is not permanent.
         delete=config.delete and not config.copied_to_remote,
     )
     segments = list(_summaries(state))
-    count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
-    count += decide_local_retention(segments[count:], policy, RetentionReason.TIME, now_ms).segments
-    end = (segments[count - 1].next_base_offset or state.log_end_offset) if count else 0
-    size_bytes = sum(segment.size_bytes for segment in segments[:count])
-    return RetentionPreview(config.retention_ms, config.retention_bytes, count, size_bytes, end - 1)
+    expired_count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
+    expired_count += decide_local_retention(
+        segments[expired_count:], policy, RetentionReason.TIME, now_ms
+    ).segments
+    expired_end_offset = (
+        (segments[expired_count - 1].next_base_offset or state.log_end_offset)
+        if expired_count
+        else 0
+    )
+    size_bytes = sum(segment.size_bytes for segment in segments[:expired_count])
+    return RetentionPreview(
+        config.retention_ms,
+        config.retention_bytes,
+        expired_count,
+        size_bytes,
+        expired_end_offset - 1,
+    )
 
 
 def _summaries(state: LogState) -> Iterator[SegmentSummary]:
@@ -102,21 +119,25 @@ def _summaries(state: LogState) -> Iterator[SegmentSummary]:
 
 
 def _may_delete(state: LogState, declared_start: int, segment: LogSegment) -> bool:
-    """Whether an expired segment may be deleted now.
+    """Whether an expired segment may be deleted now. It must stay in three cases.
 
-    Placeholders keep their WAL files until released, and detect resent commits until fenced. A
-    conversion needs the part that was once compacted, since another replica's copy of it may have
-    values whose tombstones are gone here.
+    - Its deletion would raise the log start beyond `declared_start`.
+    - The topic is being converted, and the segment is needed as part of a log that was once
+      compacted. Another replica's copy of that part may have values whose tombstones are gone here.
+    - It has placeholders that are still needed. They keep their WAL files until their records are
+      released (tiered or deleted), and detect resent commits until the floor has reached their WAL
+      epochs.
     """
     if not state.config.copied_to_remote and state.end_of(segment) > declared_start:
         return False
     end = state.end_of(segment)
-    if (
+    is_needed_for_conversion = (
         state.config.is_converting
         and state.config.copied_to_remote
         and state.was_compacted
         and state.log_start_offset < min(state.cleaned.first_dirty_offset or end, end)
-    ):
+    )
+    if is_needed_for_conversion:
         return False
     summary = state.segments.diskless.get(segment)
     return summary is None or (

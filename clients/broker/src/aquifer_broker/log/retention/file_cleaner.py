@@ -62,6 +62,7 @@ class FileCleaner:
         return await self._remove(due)
 
     async def _remove(self, jobs: Sequence[_Job]) -> int:
+        """Closes the jobs' descriptors, removes their paths in a thread, and returns the path count."""
         for job in jobs:
             if job.release is not None:
                 job.release()

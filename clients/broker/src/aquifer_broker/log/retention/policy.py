@@ -66,12 +66,13 @@ class RetentionDecision:
 
 
 def local_policy(state: BaseState, size_bytes: int) -> LocalRetentionPolicy:
-    """The limits of a log whose local segments have this size."""
+    """Returns the retention limits and offsets of a log whose local segments total `size_bytes`."""
     config = state.config
     return LocalRetentionPolicy(
         retention_ms=config.effective_local_retention_ms,
         retention_bytes=config.effective_local_retention_bytes,
-        # Deleting the local copy of a remote segment loses nothing, so neither a pause nor the policy stops it.
+        # Deleting the local copy of a remote segment loses nothing, so neither paused expiration
+        # nor `cleanup.policy` stops it.
         delete=config.copied_to_remote or (config.delete and not config.aquifer_expiration_paused),
         copied_to_remote=config.copied_to_remote,
         log_start_offset=state.kept_start_offset,
@@ -91,9 +92,10 @@ def decide_local_retention(
     reason: RetentionReason,
     now_ms: int,
 ) -> RetentionDecision:
-    """Applies one of the three rules; Kafka applies log start, then size, then time, each to what the one before left.
+    """Returns how many of the oldest segments the rule `reason` deletes, and whether to roll.
 
-    The scan starts at the oldest segment and stops at the first retained one.
+    The scan starts at the oldest segment and stops at the first that stays. Kafka applies the three
+    rules in turn (log start, size, time), each to what the previous one left.
 
     Source: `UnifiedLog.deleteOldSegments`, `deletableSegments`, `isSegmentEligibleForDeletion`.
     """
@@ -115,6 +117,10 @@ def decide_local_retention(
 
 
 def _eligible(segment: SegmentSummary, upper_bound: int, policy: LocalRetentionPolicy) -> bool:
+    """Whether tiering allows a segment that ends before `upper_bound` to be deleted.
+
+    If segments are copied to remote storage, it must have been copied, or lie below the log start.
+    """
     if not policy.copied_to_remote:
         return True
     if 0 < upper_bound <= policy.highest_offset_in_remote_storage + 1:
@@ -126,6 +132,7 @@ def _eligible(segment: SegmentSummary, upper_bound: int, policy: LocalRetentionP
 def _rule(
     policy: LocalRetentionPolicy, reason: RetentionReason, now_ms: int
 ) -> Callable[[SegmentSummary], bool]:
+    """Returns a predicate for whether a segment breaches the rule. Call it oldest segment first."""
     if reason is RetentionReason.LOG_START_OFFSET:
         return lambda segment: (
             segment.next_base_offset is not None and segment.next_base_offset <= policy.start_offset
@@ -140,15 +147,19 @@ def _rule(
 
 
 def _size_rule(policy: LocalRetentionPolicy) -> Callable[[SegmentSummary], bool]:
-    surplus = policy.size_bytes - policy.retention_bytes
-    if policy.retention_bytes < 0 or surplus < 0:
+    """Returns a predicate for whether a segment can go without the log falling below the size limit.
+
+    The predicate counts each accepted segment as deleted, so call it once for each, oldest first.
+    """
+    surplus_bytes = policy.size_bytes - policy.retention_bytes
+    if policy.retention_bytes < 0 or surplus_bytes < 0:
         return lambda _: False
 
     def breaches(segment: SegmentSummary) -> bool:
-        nonlocal surplus
-        if surplus < segment.size_bytes:
+        nonlocal surplus_bytes
+        if surplus_bytes < segment.size_bytes:
             return False
-        surplus -= segment.size_bytes
+        surplus_bytes -= segment.size_bytes
         return True
 
     return breaches

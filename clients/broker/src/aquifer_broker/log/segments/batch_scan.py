@@ -42,11 +42,11 @@ def find_batch(file: LogFile, position: int, offset: int) -> BatchLocation | Non
     Raises:
         CorruptRecordError: No valid batch starts at a batch boundary.
     """
-    window, start = b"", position
+    window, window_position = b"", position
     while position + BATCH_HEADER_BYTES <= file.size_bytes:
-        if position - start + BATCH_HEADER_BYTES > len(window):
-            window, start = file.read_now(position, _WINDOW_BYTES), position
-        location = _location(file, window, position - start, position)
+        if position - window_position + BATCH_HEADER_BYTES > len(window):
+            window, window_position = file.read_now(position, _WINDOW_BYTES), position
+        location = _location(file, window, position - window_position, position)
         if location is None or location.last_offset >= offset:
             return location
         position = location.end_position
@@ -66,19 +66,24 @@ def next_batch(file: LogFile, position: int) -> BatchLocation | None:
 
 
 def last_empty_batch(file: LogFile, first: BatchLocation, bound: int) -> BatchLocation:
-    """The last of the consecutive empty batches from `first` on that are below an offset.
+    """Returns the last of the consecutive empty batches from `first` on that lie below `bound`.
+
+    An empty batch is only a header, so a run of them can be read as fixed-size entries.
 
     Raises:
         CorruptRecordError: That batch is invalid.
     """
-    end = first.end_position
-    while len(window := file.read_now(end, _EMPTY_WINDOW_BYTES)) >= BATCH_HEADER_BYTES:
-        whole = window[: len(window) - len(window) % BATCH_HEADER_BYTES]
-        for base, length, last_delta in _EMPTY_BATCH.iter_unpack(whole):
-            if length != BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES or base + last_delta >= bound:
-                return next_batch(file, end - BATCH_HEADER_BYTES) or first
-            end += BATCH_HEADER_BYTES
-    return next_batch(file, end - BATCH_HEADER_BYTES) or first
+    run_end = first.end_position
+    while len(window := file.read_now(run_end, _EMPTY_WINDOW_BYTES)) >= BATCH_HEADER_BYTES:
+        whole_headers = window[: len(window) - len(window) % BATCH_HEADER_BYTES]
+        for base_offset, length, last_delta in _EMPTY_BATCH.iter_unpack(whole_headers):
+            if (
+                length != BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
+                or base_offset + last_delta >= bound
+            ):
+                return next_batch(file, run_end - BATCH_HEADER_BYTES) or first
+            run_end += BATCH_HEADER_BYTES
+    return next_batch(file, run_end - BATCH_HEADER_BYTES) or first
 
 
 def read_batch(file: LogFile, location: BatchLocation) -> RecordBatch:
@@ -91,6 +96,11 @@ def read_batch(file: LogFile, location: BatchLocation) -> RecordBatch:
 
 
 def _location(file: LogFile, window: bytes, index: int, position: int) -> BatchLocation | None:
+    """Parses the batch header at `index` of `window`, which is at `position` in the file.
+
+    Returns None if the header or the batch is incomplete, and raises `CorruptRecordError` if the
+    header is invalid.
+    """
     if len(window) - index < BATCH_HEADER_BYTES:
         return None
     fields = _HEADER.unpack_from(window, index)

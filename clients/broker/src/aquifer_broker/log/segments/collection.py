@@ -50,10 +50,14 @@ class LogSegments:
         return segment.size_bytes + (0 if summary is None else summary.extra_bytes)
 
     def summarize(self, segment: LogSegment) -> None:
-        """Finds the placeholders of a segment that was loaded or truncated. Blocks."""
+        """Rebuilds a segment's entry in `diskless` after it was loaded or truncated. Blocks.
+
+        A segment without placeholders gets no entry.
+        """
         self.diskless.pop(segment, None)
         summary = DisklessSegment.scan(segment, segment.created_ms)
-        if summary.newest_epoch >= 0:
+        has_placeholders = summary.newest_epoch >= 0
+        if has_placeholders:
             self.diskless[segment] = summary
 
     def get(self, base_offset: int) -> LogSegment | None:

@@ -1,4 +1,9 @@
-"""Exposes a rolled segment's files as `LogSegmentData` for upload."""
+"""Exposes a rolled segment's files as `LogSegmentData` for upload.
+
+A segment of placeholders has a *summary*, an in-memory index of its batches in WAL files. Such a
+segment is uploaded with its real batches, and may be uploaded from any batch on, because the WAL
+files of its first batches may be gone.
+"""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -55,11 +60,15 @@ class FileLogSource:
 def describe_rolled_segments(
     state: LogState, from_offset: int, limit: int | None
 ) -> Sequence[RolledSegment]:
-    """Every segment but the active one, from the one that may hold an offset on; at most `limit`."""
+    """Describes at most `limit` rolled segments, from the one that may hold `from_offset` on.
+
+    A segment of placeholders is described by its real batches, and only from `from_offset` on.
+    """
     if state.segments.diskless:
         from_offset = max(from_offset, state.held_start_offset)
     segments = state.segments.from_offset(from_offset)
     if limit is not None:
+        # One more segment is needed, whose base offset ends the last one described.
         segments = segments[: limit + 1]
     rolled = [
         RolledSegment(
@@ -92,6 +101,8 @@ async def export_segment(
     """
     segment = state.segments.floor(base_offset)
     summary = None if segment is None else state.segments.diskless.get(segment)
+    # In a segment of placeholders, `base_offset` may be that of any batch. Otherwise it must be
+    # the segment's own.
     if summary is None or summary.offsets[summary.number_of(base_offset)] != base_offset:
         segment = state.segments.get(base_offset)
     following = None if segment is None else state.segments.following(segment)
@@ -125,7 +136,10 @@ async def export_segment(
 
 
 def _snapshot(state: LogState, offset: int) -> bytes | None:
-    """The snapshot before an offset; None when the log is older than snapshots."""
+    """Returns the producer snapshot before `offset`, with the outcomes of its open transactions.
+
+    Returns None if the file is missing, as in a log that is older than snapshots.
+    """
     try:
         data = snapshot_path(state.directory, offset).read_bytes()
     except FileNotFoundError:

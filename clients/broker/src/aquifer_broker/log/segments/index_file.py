@@ -29,6 +29,7 @@ class IndexFile:
         self._entry_bytes = entry_bytes
         self._map: mmap.mmap | None = None
         self._view: memoryview | None = None
+        # All entries while the index is growing; None while it is finished.
         self._grown: bytearray | None = None
         self._saved_bytes = 0
         if create:
@@ -83,11 +84,11 @@ class IndexFile:
         with needs_free_file(self.path):
             descriptor = os.open(self.path, os.O_WRONLY)
         try:
-            rest = bytes(self._grown[self._saved_bytes :])
-            while rest:
-                count = os.pwrite(descriptor, rest, self._saved_bytes)
+            unsaved = bytes(self._grown[self._saved_bytes :])
+            while unsaved:
+                count = os.pwrite(descriptor, unsaved, self._saved_bytes)
                 self._saved_bytes += count
-                rest = rest[count:]
+                unsaved = unsaved[count:]
         finally:
             os.close(descriptor)
         return True

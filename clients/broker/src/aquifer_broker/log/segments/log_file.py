@@ -19,8 +19,8 @@ _NOWAIT_REFUSED = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 class LogFile:
     """An append-only file, opened when first needed.
 
-    Lives in the event loop's thread. Work in other threads holds a pin, so that the descriptor
-    stays valid until it is done, even if the segment is deleted meanwhile.
+    Use it in the event loop's thread. Work in other threads holds a *pin* (see `pinned`), so that
+    the descriptor stays valid until the work is done, even if the segment is deleted meanwhile.
     """
 
     __slots__ = ("_descriptor", "_doomed", "_pins", "path", "size_bytes", "truncations")
@@ -37,7 +37,7 @@ class LogFile:
         self._descriptor = -1
         self.truncations = 0
         self._pins = 0
-        self._doomed = False
+        self._doomed = False  # Whether to close the file when the last pin is released.
         if create:
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o644)
         self.size_bytes = 0 if create else path.stat().st_size
@@ -90,19 +90,22 @@ class LogFile:
         return os.pread(self.descriptor, size, position)
 
     async def read(self, position: int, size: int) -> Buffer:
-        """Reads at most `size` bytes: cached pages immediately, the rest in a thread."""
+        """Reads at most `size` bytes: cached pages immediately, and the rest in a thread.
+
+        Where the system cannot read from the page cache alone (RWF_NOWAIT), the whole read blocks.
+        """
         if not LogFile._nowait_supported:
             return os.pread(self.descriptor, size, position)
         buffer = bytearray(size)
-        got = self._read_cached(buffer, position)
-        if got is None:
+        read_bytes = self._read_cached(buffer, position)
+        if read_bytes is None:
             return os.pread(self.descriptor, size, position)
-        wanted = min(size, self.size_bytes - position)
-        if got < wanted:
+        available_bytes = min(size, self.size_bytes - position)
+        if read_bytes < available_bytes:
             with self.pinned() as descriptor:
-                rest = memoryview(buffer)[got:wanted]
-                got += await on_disk(os.preadv, descriptor, [rest], position + got)
-        return buffer if got == size else memoryview(buffer)[:got]
+                rest = memoryview(buffer)[read_bytes:available_bytes]
+                read_bytes += await on_disk(os.preadv, descriptor, [rest], position + read_bytes)
+        return buffer if read_bytes == size else memoryview(buffer)[:read_bytes]
 
     def truncate(self, size_bytes: int) -> None:
         self.truncations += 1
@@ -117,8 +120,9 @@ class LogFile:
             self._close_now()
 
     def _read_cached(self, buffer: bytearray, position: int) -> int | None:
-        """Reads from the page cache only, and returns the byte count, or None if the file system
-        does not support that.
+        """Reads into `buffer` from the page cache only, and returns the number of bytes.
+
+        Returns None if the file system does not support such reads.
         """
         try:
             return os.preadv(self.descriptor, [buffer], position, os.RWF_NOWAIT)
