@@ -39,7 +39,7 @@ class Audit:
 
 
 def joined(of_nodes: Audit, of_kafka: Audit) -> Audit:
-    """The two audits of a deployment as one."""
+    """Combines the audit of the broker nodes with that of Apache Kafka."""
     counts = [audit.partitions for audit in (of_nodes, of_kafka) if audit.partitions is not None]
     return replace(
         of_nodes,
@@ -74,7 +74,10 @@ async def read_audit_of(session: Session, topic: TopicInfo) -> Audit:
 
 
 def audit_hidden(snapshot: Snapshot, only: TopicInfo | None = None) -> Audit:
-    """Reports the losses that a rebuild has recorded for topics in the trash. A full audit follows their restore."""
+    """Reports the gaps that a rebuild has recorded for the topics in the trash, or `only` for one.
+
+    Gaps that an operator has accepted are left out. A topic gets a full audit once it is restored.
+    """
     gaps, findings = list[Gap](), list[Finding]()
     for topic in (e for e in snapshot.hidden_topics if e.topic_id == (only or e).topic_id):
         lost = defaultdict(list)
@@ -87,10 +90,10 @@ def audit_hidden(snapshot: Snapshot, only: TopicInfo | None = None) -> Audit:
 
 
 async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
-    """Audits offsets from the database alone.
+    """Audits the offsets of `topic`, or of all topics, from the database alone.
 
-    Missing ones are errors in coordinated partitions, and warnings in others, whose brokers may
-    have the records.
+    Missing offsets are errors in a coordinated partition. In any other they are warnings, because
+    its brokers may have the records.
     """
     gaps, found = gaps_by_partition(await peer.snapshot()), list[Finding]()
     pages = await peer.list_stored_offsets.within(_LISTING_S)(topic=topic)
@@ -99,7 +102,8 @@ async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
         result = audit_offsets(
             evidence_from_pb(partition, None, gaps.get((str(where.topic_id), where.partition), ()))
         )
-        if partition.HasField("released_offset"):
+        is_coordinated = partition.HasField("released_offset")
+        if is_coordinated:
             found += result.findings(where)
         elif result.lost:
             finding = FindingCode.OFFSETS_MISSING.found_in(

@@ -1,4 +1,8 @@
-"""Finds the brokers of Apache Kafka that differ from the rest in a way that costs records once they lead."""
+"""Finds the brokers of Apache Kafka whose settings would lose tiered records once they lead.
+
+`cluster.configs` has each live broker's configs by id, and is filled only for the cluster at
+`--bootstrap`. A broker's *managers* are its RemoteStorageManager and RemoteLogMetadataManager.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,29 +18,38 @@ from aquifer_admin.apache.model import ApacheCluster, ApacheTopic
 from aquifer_admin.output.values import counted
 
 _RETENTION_UNITS_MS: Final = {"ms": 1, "minutes": 60_000, "hours": 3_600_000}
+_MAX_RESTORED_PREFIX: Final = 240
+"""With `-restored` appended, this is the 249 characters that a topic's name may have."""
 _MOVE: Final = "follow the steps in deploy/kafka/README.md"
 
 
 def unsafe_brokers(cluster: ApacheCluster) -> dict[int, Finding]:
-    """Returns a finding for each running broker that cannot take over tiered partitions. It takes `--bootstrap`."""
+    """Returns a finding for each running broker that cannot take over tiered partitions, by broker id.
+
+    The result is empty unless the brokers' configs were read with `--bootstrap`.
+    """
     tiered = [topic for topic in cluster.topics if topic.is_tiered and not topic.is_gone]
     if not tiered or not cluster.configs:
         return {}
-    held = defaultdict(list)
+    topics_by_broker = defaultdict(list)
     for topic in tiered:
         for broker_id in topic.replicas:
-            held[broker_id].append(topic)
-    found = {key: _unsafe(cluster, key, held[key]) for key in sorted(cluster.configs)}
+            topics_by_broker[broker_id].append(topic)
+    found = {key: _unsafe(cluster, key, topics_by_broker[key]) for key in sorted(cluster.configs)}
     return {broker_id: finding for broker_id, finding in found.items() if finding}
 
 
 def disputed_defaults(cluster: ApacheCluster) -> Iterator[Finding]:
-    """Yields a finding for each default that deletes records, if the replicas of a tiered topic
-    rely on it and disagree.
+    """Yields a finding for each default of retention or cleanup policy on which brokers disagree.
+
+    A disagreement counts only if a tiered topic does not set that config itself, and has replicas
+    on brokers with different defaults.
     """
     defaults = {key: _defaults(configs) for key, configs in sorted(cluster.configs.items())}
     for key in ("retention.ms", "retention.bytes", "cleanup.policy"):
-        values = {broker_id: own[key] for broker_id, own in defaults.items()}
+        values = {
+            broker_id: broker_defaults[key] for broker_id, broker_defaults in defaults.items()
+        }
         if len(set(values.values())) < 2:
             continue
         topics = [
@@ -46,10 +59,12 @@ def disputed_defaults(cluster: ApacheCluster) -> Iterator[Finding]:
             if len({values[broker_id] for broker_id in topic.replicas & values.keys()}) > 1
         ]
         if topics:
-            brokers = defaultdict(list)
+            brokers_by_value = defaultdict(list)
             for broker_id, value in values.items():
-                brokers[value].append(str(broker_id))
-            stated = "; ".join(f"{value} on {', '.join(ids)}" for value, ids in brokers.items())
+                brokers_by_value[value].append(str(broker_id))
+            stated = "; ".join(
+                f"{value} on {', '.join(ids)}" for value, ids in brokers_by_value.items()
+            )
             yield FindingCode.DEFAULTS_DISPUTED.found(
                 f"log.{key}",
                 f"the brokers of Apache Kafka cluster {cluster.cluster_id} disagree on the default of {key} ({stated}),"
@@ -59,17 +74,21 @@ def disputed_defaults(cluster: ApacheCluster) -> Iterator[Finding]:
 
 
 def _unsafe(cluster: ApacheCluster, broker_id: int, held: Sequence[ApacheTopic]) -> Finding | None:
+    """Returns a finding if a broker's tiering is off, or one of its managers differs from others'.
+
+    `held` are the tiered topics of which the broker has a replica.
+    """
     configs, name = cluster.configs[broker_id], broker_name(cluster.cluster_id, broker_id)
     if not managers.is_tiering_on(configs):
         cause = f"tiering is off on {name}"
         repair = f"give it the tiering section of the other brokers, with `{managers.ENABLE}=true`"
         if held:
-            return _losing(cluster, broker_id, held, cause, repair)
+            return _data_loss_finding(cluster, broker_id, held, cause, repair)
         finding = FindingCode.BROKER_CANNOT_TIER.found(
             name, f"{cause}, which has no tiered replica yet", f"before it gets one, {repair}"
         )
         return replace(finding, severity=Severity.WARNING)
-    # A move changes the metadata manager while copying is off.
+    # Metadata managers may differ while copying is off, which is how a cluster changes them.
     copied = [topic for topic in held if not topic.is_copy_disabled]
     if copied and managers.has_other_metadata_manager(configs) and cluster.brokers_on_service:
         cause = (
@@ -77,13 +96,19 @@ def _unsafe(cluster: ApacheCluster, broker_id: int, held: Sequence[ApacheTopic])
             "while copying is on"
         )
         repair = f"give all brokers the same `{managers.METADATA_MANAGER}`; to change it, {_MOVE}"
-        return _losing(cluster, broker_id, copied, cause, repair)
-    writers = [key for key, other in cluster.configs.items() if managers.copies_to_aquifer(other)]
-    if held and writers and configs.get(managers.STORAGE_MANAGER) != managers.OUR_STORAGE_MANAGER:
+        return _data_loss_finding(cluster, broker_id, copied, cause, repair)
+    brokers_copying_to_aquifer = [
+        key for key, other in cluster.configs.items() if managers.copies_to_aquifer(other)
+    ]
+    if (
+        held
+        and brokers_copying_to_aquifer
+        and configs.get(managers.STORAGE_MANAGER) != managers.OUR_STORAGE_MANAGER
+    ):
         return FindingCode.BROKER_CANNOT_TIER.found(
             name,
             (
-                f"{name} has another storage manager than broker {min(writers)}, so neither can "
+                f"{name} has another storage manager than broker {min(brokers_copying_to_aquifer)}, so neither can "
                 "read the segments that the other copies"
             ),
             (
@@ -95,32 +120,40 @@ def _unsafe(cluster: ApacheCluster, broker_id: int, held: Sequence[ApacheTopic])
     return None
 
 
-def _losing(
-    cluster: ApacheCluster, broker_id: int, held: Sequence[ApacheTopic], cause: str, repair: str
+def _data_loss_finding(
+    cluster: ApacheCluster,
+    broker_id: int,
+    tiered_topics: Sequence[ApacheTopic],
+    cause: str,
+    repair: str,
 ) -> Finding:
-    """Returns the finding for a broker that does not know the remote segments, and so moves the log start past them."""
-    partitions = _partitions(held, broker_id)
-    led = [
+    """Returns the finding for a broker that does not know the remote segments of `tiered_topics`.
+
+    As their leader, it moves the log start past those segments, and their records are lost.
+    `repair` is the clause that says how to correct the broker.
+    """
+    partitions = _partitions(tiered_topics, broker_id)
+    led_partitions = [
         (topic.name, info.partition)
-        for topic in held
+        for topic in tiered_topics
         for info in topic.info.partitions
         if info.leader == broker_id
     ]
-    name = (led or partitions)[0][0]
-    options = f"--as {shell_word(name[:240] + '-restored')}"
+    example_topic = (led_partitions or partitions)[0][0]
+    options = f"--as {shell_word(example_topic[:_MAX_RESTORED_PREFIX] + '-restored')}"
     return FindingCode.BROKER_CANNOT_TIER.found(
         broker_name(cluster.cluster_id, broker_id),
         (
             f"{cause}. It has {counted(len(partitions), 'tiered replica')}, and as their leader "
             "gives up the records that are only in the bucket"
         )
-        + (f"; it already leads {len(led):,}" if led else ""),
-        f"stop it {'now' if led else 'before it leads'}, and {repair}. If it has led, Kafka "
+        + (f"; it already leads {len(led_partitions):,}" if led_partitions else ""),
+        f"stop it {'now' if led_partitions else 'before it leads'}, and {repair}. If it has led, Kafka "
         "deletes the segments below the new log start. "
-        f"`aquifer trash list {shell_arguments(name)}` shows which of them the trash keeps, and "
-        f"until when, and `aquifer trash restore {shell_arguments(name, options=options)}` gives "
+        f"`aquifer trash list {shell_arguments(example_topic)}` shows which of them the trash keeps, and "
+        f"until when, and `aquifer trash restore {shell_arguments(example_topic, options=options)}` gives "
         "them to a read replica",
-        led or partitions,
+        led_partitions or partitions,
     )
 
 
@@ -134,7 +167,11 @@ def _partitions(topics: Sequence[ApacheTopic], broker_id: int) -> list[tuple[str
 
 
 def _defaults(configs: Mapping[str, str]) -> dict[str, str]:
-    """Returns a broker's defaults under the names of the topic configs. Every negative limit means none."""
+    """Returns a broker's defaults of retention and cleanup policy, by topic config, in comparable form.
+
+    Of `log.retention.ms`, `.minutes` and `.hours`, the first that is set counts. Every negative
+    limit means unlimited, and becomes -1.
+    """
     stated_ms = (
         int(configs[key]) * unit_ms
         for unit, unit_ms in _RETENTION_UNITS_MS.items()
