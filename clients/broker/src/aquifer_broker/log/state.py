@@ -45,16 +45,18 @@ class LogState(BaseState):
 
     @property
     def checkpointed_recovery_point(self) -> int:
-        """The recovery point to write to the checkpoint file.
+        """The recovery point to write to the checkpoint file, which may be below `recovery_point`.
 
-        Finishing a segment adds to its indexes, so a segment that is active, or was not flushed
-        since it was finished, must be recovered after a crash even if all of its records are on the
-        disk.
+        Closing a segment adds entries to its indexes. The active segment, and the closed segments
+        in `finished`, must therefore be recovered after a crash even if all their records are on
+        the disk.
         """
         if self.closed:
             return self.recovery_point
-        unfinished = (*self.finished, self.segments.active)
-        return min(self.recovery_point, *(segment.base_offset for segment in unfinished))
+        with_unflushed_indexes = (*self.finished, self.segments.active)
+        return min(
+            self.recovery_point, *(segment.base_offset for segment in with_unflushed_indexes)
+        )
 
     def note_compacted(self) -> None:
         """Sets `was_compacted` durably. Call it before the log changes. Blocks the first time."""

@@ -24,6 +24,8 @@ _FORMAT: Final = struct.Struct(">iiq")
 def save_synced_epoch(log: PartitionLog, epoch: int, end_offset: int) -> None:
     """Records that the log up to `end_offset` holds every record committed before `epoch`.
 
+    Nothing is written if the last of those records is of `epoch` itself, or has no known epoch.
+
     Raises:
         OSError: The file cannot be written.
     """
@@ -36,17 +38,22 @@ def save_synced_epoch(log: PartitionLog, epoch: int, end_offset: int) -> None:
 
 
 def read_log_end(log: PartitionLog) -> LogEnd:
-    """The log's end as elections compare it. The file counts only while the log has its prefix.
+    """Returns the log's end as elections compare it: its last epoch, end offset and synced epoch.
+
+    The saved synced epoch applies to the records that the log had when it was saved. It counts only
+    while the log still has those records, and if it is above the last record's epoch.
 
     Raises:
         OSError: The file exists but cannot be read.
     """
     end = LogEnd(leader_epoch=_epoch_before(log, log.log_end_offset), offset=log.log_end_offset)
     with suppress(FileNotFoundError, struct.error):
-        epoch, last_epoch, offset = _FORMAT.unpack((log.directory / SYNCED_EPOCH_NAME).read_bytes())
-        has_prefix = offset <= end.offset and _epoch_before(log, offset) == last_epoch
-        if has_prefix and epoch > end.leader_epoch:
-            return replace(end, synced_epoch=epoch)
+        synced_epoch, prefix_epoch, prefix_end = _FORMAT.unpack(
+            (log.directory / SYNCED_EPOCH_NAME).read_bytes()
+        )
+        has_prefix = prefix_end <= end.offset and _epoch_before(log, prefix_end) == prefix_epoch
+        if has_prefix and synced_epoch > end.leader_epoch:
+            return replace(end, synced_epoch=synced_epoch)
     return end
 
 

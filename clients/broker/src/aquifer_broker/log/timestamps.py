@@ -12,15 +12,18 @@ logger = structlog.get_logger(__name__)
 
 
 def in_batch(batch: RecordBatch, start_offset: int, timestamp_ms: int) -> tuple[int, int] | None:
-    """The timestamp and offset of a batch's first record that is at or after both `timestamp_ms`
-    and `start_offset`, if any.
+    """Returns the timestamp and offset of a batch's first record at or after a time and an offset.
+
+    Returns None if there is none. The caller has checked that the batch's max timestamp reaches
+    `timestamp_ms`.
     """
     if batch.timestamp_type is TimestampType.LOG_APPEND_TIME:
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
     try:
         return first_record_since(batch, timestamp_ms, start_offset)
     except CorruptRecordError as error:
-        # Its records are unvalidated; a consumer that starts at this batch misses none that it asked for.
+        # The records cannot be decoded, so answer with the batch's start. A consumer that begins
+        # there misses no record that it asked for.
         logger.warning("batch_not_opened", base_offset=batch.base_offset, error=error.message)
         return batch.max_timestamp_ms, max(batch.base_offset, start_offset)
 

@@ -58,15 +58,23 @@ async def close_for_trash(log: PartitionLog) -> bool:
 
 
 class TrashKeeper:
-    """The trashed logs of a broker.
+    """The *trashed* logs of a broker, which are the logs of deleted topics.
 
-    Its owner enters `loop`, which makes no call while all its logs are open, and `space_loop`.
+    Each is a `*-stray` directory with a *note*, a file that holds its checkpoints. Without the note
+    it is an ordinary stray, which the broker ignores. A log is *proven* once its topic is known to
+    be deleted, and only then may it be erased. A log is *given up* if it has vanished or its disk
+    has no room for it, which takes its replica offline.
+
+    The owner enters `space_loop`, which frees disk space, and `loop`, which asks the cluster which
+    topics are gone for good. `loop` makes no call while all logs are open.
 
     Attributes:
-        logs: All of them. The owner adds a log whose directory it has just renamed to `*-stray`.
-        open_logs: Those that are open, because their topics are hidden.
-        given_up: The partitions whose replica here is offline and may have lost its log. Only one
-            with a shortage may return while it is hidden.
+        logs: All trashed logs. The owner adds a log whose directory it has just renamed to
+            `*-stray`.
+        open_logs: The logs that are open, because their topics are hidden.
+        given_up: The partitions whose replica here is offline and may have lost its log. The value
+            is the lack of space that caused it, if any. Only such a log may return while its topic
+            is hidden.
         listeners: Are called when an entry of `given_up` is set, before its log is closed.
     """
 
@@ -80,24 +88,27 @@ class TrashKeeper:
         self._dirs: list[LogDir] = []
         self._duplicates: dict[TopicIdPartition, list[TrashedLog]] = {}
         self._busy: ChangedLogs[TopicIdPartition] = ChangedLogs()
-        self._unnoted: ChangedLogs[TopicIdPartition] = ChangedLogs()
+        self._outdated_notes: ChangedLogs[TopicIdPartition] = ChangedLogs()
         self._noting = asyncio.Lock()
         self._locks: KeyedLocks[TopicIdPartition] = KeyedLocks()
-        self._growth_bytes = 0  # until the next look at the disks
+        self._bytes_until_space_check = 0
         self.loop = SupervisedLoop("log_trash", self._apply_fates, interval_s=_INTERVAL_S)
         self.space_loop = SupervisedLoop("log_trash_space", self._make_room, interval_s=_INTERVAL_S)
 
     def grown(self, size_bytes: int) -> None:
-        """Notes an append to any log, so that writes cannot fill a disk between two looks at it."""
-        self._growth_bytes -= size_bytes
-        if self._growth_bytes < 0 and self.logs:
+        """Counts an append to any log, and has the free space checked early if much was written.
+
+        Writes then cannot fill a disk between two checks.
+        """
+        self._bytes_until_space_check -= size_bytes
+        if self._bytes_until_space_check < 0 and self.logs:
             self.space_loop.wake()
 
     async def load(self, log_dirs: Iterable[LogDir]) -> None:
         """Finds the trashed logs that earlier processes have left."""
         self._dirs = list(log_dirs)
-        for each in self._dirs:
-            for log in await on_disk(trash.find_trashed, each):
+        for log_dir in self._dirs:
+            for log in await on_disk(trash.find_trashed, log_dir):
                 if self.logs.setdefault(log.topic_id_partition, log) is not log:
                     self._duplicates.setdefault(log.topic_id_partition, []).append(log)
 
@@ -107,7 +118,10 @@ class TrashKeeper:
         return [log, *self._duplicates.get(partition, ())] if log else []
 
     async def keep_only(self, partition: TopicIdPartition, log_dir: LogDir) -> None:
-        """Makes ordinary strays of a partition's logs in other dirs. None of them may be open."""
+        """Keeps a partition's log in `log_dir`, and makes ordinary strays of its other logs.
+
+        None of the logs may be open.
+        """
         async with self._locks.hold(partition):
             copies = self.copies(partition)
             self.logs.pop(partition, None)
@@ -121,9 +135,13 @@ class TrashKeeper:
     def busy_logs(self, *, settle: bool = False) -> list[PartitionLog]:
         """Returns the open logs that need periodic work.
 
-        With `settle`, those with nothing to tier or flush then rest until they change.
+        With `settle`, a log that has nothing to tier or flush is left out of later results until it
+        changes.
         """
-        logs = [self.open_logs[e] for e in (self._busy.take() if settle else self._busy.peek())]
+        logs = [
+            self.open_logs[partition]
+            for partition in (self._busy.take() if settle else self._busy.peek())
+        ]
         for log in logs:
             must_flush = log.config.flush_ms < LONG_MAX and log.recovery_point < log.log_end_offset
             if must_flush or (log.config.copied_to_remote and log.size_bytes):
@@ -131,7 +149,12 @@ class TrashKeeper:
         return logs
 
     async def disown(self, ids: Container[KafkaUuid], known: Container[TopicIdPartition]) -> None:
-        """Makes ordinary strays of the logs whose topic exists, but whose partition is not on this broker."""
+        """Makes ordinary strays of the logs whose topic is live, but not on this broker.
+
+        Args:
+            ids: The ids of the live topics.
+            known: The partitions that are assigned to this broker.
+        """
         for partition in [each for each in self.logs if each.topic_id in ids and each not in known]:
             async with self._locks.hold(partition):
                 if log := self.logs.pop(partition, None):
@@ -140,10 +163,12 @@ class TrashKeeper:
     async def open(
         self, partition: TopicIdPartition, config: LogConfig, resources: LogResources
     ) -> PartitionLog:
-        """Opens a trashed log in its directory. Idempotent.
+        """Opens a trashed log in its `*-stray` directory. Idempotent.
+
+        Its note is rewritten first, so that the log is recovered after a crash.
 
         Raises:
-            LogStorageError: Its log dir is offline or full, or the log is gone.
+            LogStorageError: The log dir is offline or full, or the log is gone.
         """
         async with self._locks.hold(partition):
             if (log := self.open_logs.get(partition)) is not None:
@@ -151,15 +176,15 @@ class TrashKeeper:
             if (trashed := self.logs.get(partition)) is None:
                 self.give_up(partition)
                 raise LogStorageError(f"the log of {partition} has vanished from the trash")
-            used = self.logs[partition] = replace(trashed, is_clean=False, is_proven=True)
-            if not await on_disk(_begin_use, used):
+            in_use = self.logs[partition] = replace(trashed, is_clean=False, is_proven=True)
+            if not await on_disk(_begin_use, in_use):
                 self.give_up(partition, Shortage(trashed.log_dir))
                 raise LogStorageError(f"{partition} cannot be written in the trash")
             log = self.open_logs[partition] = await PartitionLog.open(
                 trashed.directory, partition, config, resources, trashed.checkpoints
             )
             self._busy.watch(partition, log.waiters)
-            self._unnoted.watch(partition, log.waiters)
+            self._outdated_notes.watch(partition, log.waiters)
             return log
 
     async def close(self, partition: TopicIdPartition, *, is_needed: bool) -> None:
@@ -173,7 +198,7 @@ class TrashKeeper:
         A log whose note cannot be written is given up, but not erased.
         """
         async with self._noting:
-            for partition in self._unnoted.take():
+            for partition in self._outdated_notes.take():
                 async with self._locks.hold(partition):
                     log = self.open_logs.get(partition)
                     if log and log.is_online and not await self._note(log, is_clean=False):
@@ -181,7 +206,9 @@ class TrashKeeper:
                         await self._close(partition, is_needed=False)
 
     async def put_back(self, partition: TopicIdPartition) -> TrashedLog | None:
-        """Renames a partition's log into place if the trash has it, and returns it.
+        """Renames a partition's trashed log back to its live name, and returns its former entry.
+
+        Returns None if the trash has no log of the partition.
 
         Raises:
             LogStorageError: The disk failed, or the log has vanished.
@@ -199,24 +226,29 @@ class TrashKeeper:
         return log
 
     async def erase(self, log: TrashedLog, delay_ms: int) -> None:
-        """Closes a log, and has its files deleted after a delay, unless it has been put back since."""
+        """Closes a log, and has its files deleted after a delay.
+
+        Nothing happens if the log has left the trash since the caller looked it up.
+        """
         async with self._locks.hold(partition := log.topic_id_partition):
-            if (known := self.logs.get(partition)) and known.directory == log.directory:
+            if (current := self.logs.get(partition)) and current.directory == log.directory:
                 await self._close(partition, is_needed=False)
                 if path := await on_disk(trash.mark_for_deletion, self.logs.pop(partition)):
                     self._cleaner.schedule([path], delay_ms)
 
     async def _close(self, partition: TopicIdPartition, *, is_needed: bool) -> None:
+        """Closes a log if it is open. One that `is_needed` again is flushed, and its note is updated."""
         if (log := self.open_logs.pop(partition, None)) is None:
             return
         self._busy.forget(partition)
-        self._unnoted.forget(partition)
+        self._outdated_notes.forget(partition)
         if is_needed:
             await self._note(log, is_clean=await close_for_trash(log))
         else:
             await log.retire()
 
     async def _note(self, log: PartitionLog, *, is_clean: bool) -> bool:
+        """Writes an open log's offsets to its note if they have changed. Returns False on failure."""
         before = self.logs[log.topic_id_partition]
         after = self.logs[log.topic_id_partition] = before.with_offsets(log, is_clean=is_clean)
         return after == before or await on_disk(trash.write_note, after)
@@ -228,37 +260,62 @@ class TrashKeeper:
             listener(partition)
 
     async def _make_room(self) -> None:
-        spaces = {e: await on_disk(space_of, e.path) for e in self._dirs if e.guard.online}
-        self._growth_bytes = min((each.free_bytes // 8 for each in spaces.values()), default=0)
+        """Measures every disk, and erases trashed logs from those that are nearly full.
+
+        The next check is due early once an eighth of the smallest free space has been written.
+        """
+        spaces = {
+            candidate: await on_disk(space_of, candidate.path)
+            for candidate in self._dirs
+            if candidate.guard.online
+        }
+        self._bytes_until_space_check = min(
+            (measured.free_bytes // 8 for measured in spaces.values()), default=0
+        )
         for log_dir, space in spaces.items():
             await self._review_space(log_dir, space)
 
     async def _review_space(self, log_dir: LogDir, space: Space) -> None:
-        """Lets the logs return that a disk has room for again, and erases those whose space it needs."""
+        """Acts on a new measurement of a log dir's disk.
+
+        The listeners are told if the room for a given-up log has changed, so that it may return. If
+        the disk is nearly full, the oldest trashed logs are given up and erased.
+        """
         for partition, shortage in list(self.given_up.items()):
             if shortage and shortage.log_dir is log_dir and shortage != shortage.given(space):
                 self.give_up(partition, shortage.given(space))
-        own = (log for log in self.logs.values() if log.log_dir is log_dir and log.may_make_room)
-        logs = sorted(own, key=lambda log: log.since_s) if space.spare_bytes < 0 else []
-        sizes = await on_disk(lambda: {log: self._size_of(log) for log in logs})
+        erasable = (
+            log for log in self.logs.values() if log.log_dir is log_dir and log.may_make_room
+        )
+        oldest_first = (
+            sorted(erasable, key=lambda log: log.since_s) if space.spare_bytes < 0 else []
+        )
+        sizes = await on_disk(lambda: {log: self._size_of(log) for log in oldest_first})
         for log in space.worth_erasing(sizes):
             if (partition := log.topic_id_partition) in self.logs:
                 logger.warning("trash_given_up_for_space", partition=str(partition))
                 self.give_up(partition, Shortage(log_dir, sizes[log]))
                 await self.erase(log, 0)
-                await self._cleaner.remove_due()  # before the next look
+                # The space must be free before the disk is measured again.
+                await self._cleaner.remove_due()
 
     def _size_of(self, log: TrashedLog) -> int:
         if (opened := self.open_logs.get(log.topic_id_partition)) is not None:
             return opened.size_bytes
         with suppress(OSError):
-            return sum(e.stat().st_size for e in entries_like(log.directory, "*.log"))
+            return sum(path.stat().st_size for path in entries_like(log.directory, "*.log"))
         return 0
 
     async def _apply_fates(self) -> None:
+        """Asks the cluster about the topics of the closed and the given-up logs, and acts on the answer.
+
+        The log of a topic that is gone for good is erased. The log of a topic in the cluster's
+        trash becomes proven.
+        """
         if len(self.logs) == len(self.open_logs) and not self.given_up:
             return
-        # An answer says nothing about a log that is added while it is on its way.
+        # The logs are listed before the call, because its answer says nothing about a log that is
+        # added meanwhile.
         closed = {key: log for key, log in self.logs.items() if key not in self.open_logs}
         partitions = (*closed, *self.given_up)
         fates = await self._ask({partition.topic_id for partition in partitions})

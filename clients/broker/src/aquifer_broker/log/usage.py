@@ -58,6 +58,11 @@ class LogUsage:
         return wal_usage(self._state, self._state.segments.diskless.values())
 
     def growth(self) -> LogGrowth | None:
+        """Returns how much was written since a known time, or None if no record has a timestamp.
+
+        The time is that of the log's first record. For a first segment that was loaded from disk,
+        only the newest timestamp is known, so the growth counts from that segment's end.
+        """
         segments = self._state.segments
         first = segments.first
         if first.first_timestamp_ms is not None:
@@ -68,8 +73,10 @@ class LogUsage:
         return LogGrowth(first.max_timestamp_ms, self._state.end_of(first), size_bytes)
 
     def records_per_batch(self) -> float:
-        """Estimates a classic segment's batches from its offset index, which has an entry for each
-        only if they exceed the index interval.
+        """Returns the average in the newest diskless segment, or else an estimate for the active one.
+
+        The estimate counts the entries of the offset index, which has one for each batch only if
+        the batches exceed the index interval. With smaller batches the result is 0, for unknown.
         """
         state = self._state
         active = state.segments.active
@@ -77,7 +84,8 @@ class LogUsage:
         if summary is not None and summary.files:
             return (summary.end_offset - summary.offsets[0]) / len(summary.files)
         batches = active.offset_index_file.entry_count + 1
-        if active.size_bytes <= 2 * batches * state.config.index_interval_bytes:
+        may_share_entries = active.size_bytes <= 2 * batches * state.config.index_interval_bytes
+        if may_share_entries:
             return 0
         return (state.log_end_offset - active.base_offset) / batches
 
@@ -98,12 +106,12 @@ class LogUsage:
 
 
 def wal_usage(state: BaseState, segments: Iterable[WalBatches]) -> WalUsage | None:
-    """See `Usage.wal`."""
-    released = max(state.wal_released_offset, state.kept_start_offset)
+    """Returns the offsets and size of the records that still need WAL files, or None if none do."""
+    first_needed_offset = max(state.wal_released_offset, state.kept_start_offset)
     start_offset, end_offset, size_bytes = LONG_MAX, 0, 0
     for segment in segments:
-        if batches := range(segment.number_of(released), len(segment.files)):
-            start_offset = min(start_offset, max(released, segment.offsets[0]))
+        if batches := range(segment.number_of(first_needed_offset), len(segment.files)):
+            start_offset = min(start_offset, max(first_needed_offset, segment.offsets[0]))
             end_offset = segment.end_offset
             size_bytes += segment.size_of(batches)
     return WalUsage(start_offset, end_offset, size_bytes) if size_bytes else None
@@ -118,21 +126,22 @@ def active_segment(
     diskless: WalBatches | None,
     diskless_segment_ms: int | None,
 ) -> ActiveSegment:
-    """Describes an active segment.
+    """Describes an active segment, including the time at which it rolls without further appends.
 
-    Local retention and the age limit of diskless segments roll it even without appends.
+    Local retention causes such a roll, and so does `diskless_segment_ms`, the age limit of diskless
+    segments. `diskless` is the segment's index of WAL batches, or None for a classic segment.
     """
-    idle_ms = []
+    idle_roll_times_ms = []
     retention_ms = config.effective_local_retention_ms
     if config.delete and retention_ms >= 0 and max_timestamp_ms >= 0:
-        idle_ms.append(max_timestamp_ms + retention_ms)
+        idle_roll_times_ms.append(max_timestamp_ms + retention_ms)
     if diskless_segment_ms is not None and diskless is not None:
         age_ms = diskless.deferred_age_ms or diskless_segment_ms
-        idle_ms.append(diskless.started_ms + min(age_ms, config.max_segment_ms))
+        idle_roll_times_ms.append(diskless.started_ms + min(age_ms, config.max_segment_ms))
     return ActiveSegment(
         size_bytes=size_bytes,
         max_bytes=config.segment_bytes,
         roll_after_ms=min(roll_after_ms, LONG_MAX),
-        idle_roll_at_ms=min(*idle_ms, LONG_MAX) if idle_ms else None,
+        idle_roll_at_ms=min(*idle_roll_times_ms, LONG_MAX) if idle_roll_times_ms else None,
         max_timestamp_ms=max_timestamp_ms,
     )

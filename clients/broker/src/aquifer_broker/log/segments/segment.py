@@ -133,7 +133,12 @@ class LogSegment:
         last_offset: int,
         now_ms: int,
     ) -> bool:
-        """Whether an append has to go into a new segment (`LogSegment.shouldRoll`)."""
+        """Whether an append has to go into a new segment (Kafka's `LogSegment.shouldRoll`).
+
+        It has to if `last_offset` does not fit the indexes, or if the segment is not empty and is
+        too large, too old or has a full index. `added_bytes`, `max_timestamp_ms` and `last_offset`
+        describe the append.
+        """
         if not 0 <= last_offset - self.base_offset <= _MAX_RELATIVE_OFFSET:
             return True
         if not (size := self.log_file.size_bytes):
@@ -167,7 +172,10 @@ class LogSegment:
             self._recent.add(batch.last_offset, position)
 
     def index_batch(self, batch: AppendedBatch, position: int) -> None:
-        """Counts a batch of the file at a position and adds index entries when due."""
+        """Updates the timestamps for the batch at `position`, and adds index entries if they are due.
+
+        They are due once more than `index.interval.bytes` have been written since the last entry.
+        """
         if self.first_timestamp_ms is None and batch.max_timestamp_ms >= 0:
             self.first_timestamp_ms = batch.max_timestamp_ms
         if batch.max_timestamp_ms > self.max_timestamp_ms:
@@ -229,7 +237,11 @@ class LogSegment:
         return end - position if end > position else size
 
     def find_records(self, offset: int, bound: int) -> BatchLocation | None:
-        """The first batch with records from `offset` up to `bound`, or else the last empty batch there."""
+        """Returns the first batch with records from `offset` up to `bound`.
+
+        If that range has only empty batches, it returns the last of them, and if it has no batch,
+        None.
+        """
         location = self.find(offset)
         if location is None or location.last_offset >= bound:
             return None
@@ -240,8 +252,9 @@ class LogSegment:
         return location if following is None or following.last_offset >= bound else following
 
     def read_upper_bound(self, position: int, size: int, segment_end_offset: int) -> int:
-        """An exclusive offset bound for a read of `size` bytes at `position`, used to collect
-        aborted transactions (Kafka's RemoteLogManager).
+        """Returns an offset above all records in a read of `size` bytes at `position`.
+
+        It limits the search for aborted transactions, as in Kafka's RemoteLogManager.
         """
         bound = self.offset_index.fetch_upper_bound_offset(position, size)
         return segment_end_offset if bound is None else bound
@@ -254,14 +267,14 @@ class LogSegment:
         """
         if not (exists(self.offset_index_file.path) and exists(self.time_index_file.path)):
             raise CorruptIndexError(f"an index of segment {self.base_offset} is missing")
-        offsets, times = self.offset_index, self.time_index
-        offsets.sanity_check()
-        times.sanity_check()
+        offset_entries, time_entries = self.offset_index, self.time_index
+        offset_entries.sanity_check()
+        time_entries.sanity_check()
         self.transaction_index.sanity_check(self.base_offset)
-        if offsets.last_entry.position > self.size_bytes:
+        if offset_entries.last_entry.position > self.size_bytes:
             raise CorruptIndexError(f"the index of segment {self.base_offset} points past its log")
-        self.max_timestamp_ms, self.offset_of_max_timestamp = times.last_entry
-        self._bytes_since_index_entry = self.size_bytes - offsets.last_entry.position
+        self.max_timestamp_ms, self.offset_of_max_timestamp = time_entries.last_entry
+        self._bytes_since_index_entry = self.size_bytes - offset_entries.last_entry.position
 
     def next_offset(self) -> int:
         """Offset after the last batch; the base offset when the segment is empty.
@@ -278,7 +291,7 @@ class LogSegment:
         return last + 1
 
     def truncate(self, offset: int) -> int:
-        """Drops batches from the one that holds an offset on; returns the bytes dropped."""
+        """Drops the batch that holds `offset` and all later ones, and returns the bytes dropped."""
         location, self._recent = self.find(offset), None
         dropped = 0 if location is None else self.size_bytes - location.position
         self.offset_index_file.truncate(self.offset_index.truncated_size_bytes(offset))
@@ -328,12 +341,12 @@ class LogSegment:
         """Renames the files to `.deleted`; open readers continue. Returns the new paths."""
         self.save_indexes()
         moved = []
-        for owner in self.parts():
-            new = owner.path.with_name(owner.path.name + segment_files.DELETED_SUFFIX)
-            if exists(owner.path):
-                owner.path.rename(new)
-                moved.append(new)
-            owner.path = new
+        for part in self.parts():
+            new_path = part.path.with_name(part.path.name + segment_files.DELETED_SUFFIX)
+            if exists(part.path):
+                part.path.rename(new_path)
+                moved.append(new_path)
+            part.path = new_path
         return moved
 
     def close(self) -> None:
@@ -349,6 +362,7 @@ class LogSegment:
         self.log_file.close()
 
     def _append_time_entry(self) -> None:
+        """Adds a time index entry if the largest timestamp has risen since the last entry."""
         if self.max_timestamp_ms > self.time_index.last_entry.timestamp_ms:
             self.time_index_file.append(
                 time_index.encode_entry(

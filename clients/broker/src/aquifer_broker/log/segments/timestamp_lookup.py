@@ -16,7 +16,11 @@ from aquifer_broker.log.values import TimestampAndOffset
 async def find_by_timestamp(
     state: LogState, diskless: DisklessLog, timestamp_ms: int
 ) -> TimestampAndOffset | None:
-    """First record at or after a time, from the local log start on."""
+    """Returns the first record of the local log at or after `timestamp_ms`, or None.
+
+    A segment of placeholders is searched through its summary, the in-memory index of its batches in
+    WAL files. Any other segment is searched through its time index.
+    """
     start_offset = state.local_log_start_offset
     for segment in state.segments_in_step(start_offset):
         if segment.max_timestamp_ms < timestamp_ms:
@@ -34,13 +38,19 @@ async def find_by_timestamp(
 
 
 async def find_max_timestamp(state: LogState, diskless: DisklessLog) -> TimestampAndOffset | None:
-    """The record with the largest timestamp; of several the first. None when no record has a timestamp."""
+    """Returns the first record with the log's largest timestamp, or None if no record has one.
+
+    A log with segments of placeholders takes their timestamps from their summaries, the in-memory
+    indexes of their batches in WAL files.
+    """
     if summaries := state.segments.diskless:
-        inline_ms = [
+        inline_segments_max_ms = [
             segment.max_timestamp_ms for segment in state.segments if segment not in summaries
         ]
         search = partial(find_by_timestamp, state, diskless)
-        return await find_newest(state, summaries.values(), search, max(inline_ms, default=-1))
+        return await find_newest(
+            state, summaries.values(), search, max(inline_segments_max_ms, default=-1)
+        )
     segments = [segment for segment in state.segments if segment.max_timestamp_ms >= 0]
     if not segments:
         return None
@@ -63,6 +73,10 @@ async def _in_thread(
 def _search(
     segment: LogSegment, position: int, start_offset: int, timestamp_ms: int
 ) -> tuple[int, int] | None:
+    """Scans a segment from `position` for the first record at or after a time and an offset. Blocks.
+
+    Returns the record's timestamp and offset, or None.
+    """
     location = find_batch(segment.log_file, position, start_offset)
     while location is not None:
         if location.max_timestamp_ms >= timestamp_ms:
@@ -76,6 +90,11 @@ def _search(
 def _search_batch(
     segment: LogSegment, position: int, last_offset: int, timestamp_ms: int
 ) -> tuple[int, int] | None:
+    """Searches only the batch that holds `last_offset` for a record at or after a time. Blocks.
+
+    The scan for that batch starts at `position`. Returns the record's timestamp and offset, or
+    None.
+    """
     location = find_batch(segment.log_file, position, last_offset)
     if location is None:
         return None

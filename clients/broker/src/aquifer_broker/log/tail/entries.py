@@ -1,4 +1,8 @@
-"""Adds the journal's entries to a tail."""
+"""Adds the journal's entries to a tail, the in-memory log of a coordinated partition.
+
+An entry is either a transaction marker, or says which offsets a batch got and where it is in a WAL
+file.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -72,25 +76,28 @@ class EntryWriter:
             start += size_bytes
 
     def _add_batch(self, entry: bytes, on_stored: OnStored | None) -> None:
+        """Adds the entry of a data batch to the last segment, and applies it to the producer state."""
         (
             offset,
             leader_epoch,
-            own_crc,
+            entry_crc,
             attributes,
-            delta,
+            last_offset_delta,
             time_ms,
             producer_id,
             producer_epoch,
             sequence,
-            name,
+            file_name,
             position,
             size_bytes,
-            crc,
+            batch_crc,
         ) = BATCH_ENTRY.unpack(entry)
-        if crc32c(entry[CHECKED_FROM:]) != own_crc:
+        if crc32c(entry[CHECKED_FROM:]) != entry_crc:
             raise self._corrupt("fails its checksum")
-        file, end_offset = file_id(name), offset + delta + 1
-        place = PLACE.pack(position, crc, delta, leader_epoch, attributes & TIMESTAMP_TYPE_MASK)
+        file, end_offset = file_id(file_name), offset + last_offset_delta + 1
+        place = PLACE.pack(
+            position, batch_crc, last_offset_delta, leader_epoch, attributes & TIMESTAMP_TYPE_MASK
+        )
         segment = self._segment_for(offset, end_offset, leader_epoch, size_bytes, time_ms)
         segment.add_stored(end_offset, time_ms, size_bytes, file, place)
         if producer_id >= 0:
@@ -106,24 +113,30 @@ class EntryWriter:
             on_stored(file, position, size_bytes)
 
     def _add_control(self, batch: RecordBatch) -> None:
+        """Adds a marker or a filler to the last segment, and ends the transaction that a marker decides."""
         appended, producers = AppendedBatch.of(batch), self._state.producers
         offset, last_offset, size_bytes, time_ms = appended
         epoch = batch.partition_leader_epoch
         segment = self._segment_for(offset, last_offset + 1, epoch, size_bytes, time_ms)
         segment.add_control(batch)
-        completed = producers.apply(batch, appended, marker_of(batch))
-        if completed is not None and completed.is_aborted:
-            segment.aborted.append(producers.aborted_transaction(completed))
+        completed_transaction = producers.apply(batch, appended, marker_of(batch))
+        if completed_transaction is not None and completed_transaction.is_aborted:
+            segment.aborted.append(producers.aborted_transaction(completed_transaction))
         producers.on_high_watermark(last_offset + 1)
 
     def _segment_for(
         self, offset: int, end_offset: int, leader_epoch: int, size_bytes: int, time_ms: int
     ) -> TailSegment:
-        """Moves the log end past a batch, and returns the segment that takes it."""
+        """Prepares the log for a batch, and returns the segment to which the caller must add it.
+
+        It fills any gap before the batch, rolls a full segment, updates the segment's timestamps
+        and the leader epochs, and moves the log end past the batch.
+        """
         state = self._state
         if offset != state.log_end_offset:
             self._fill_until(offset)
         segment = self._segments[-1]
+        # `files` has one item for each batch, so it is empty only in an empty segment.
         if (
             segment.files
             and self._roll is not None
@@ -145,7 +158,11 @@ class EntryWriter:
         return segment
 
     def _fill_until(self, offset: int) -> None:
-        """Fills a gap that a rebuild has left, so that segments adjoin and a fetch inside it moves on."""
+        """Fills the offsets from the log end up to `offset` with batches that have no records.
+
+        A rebuild can leave such a gap. Filling it makes segments adjoin, and lets a fetch inside it
+        move on.
+        """
         if offset < self._state.log_end_offset:
             raise self._corrupt(f"begins at offset {offset}")
         while gap := range(self._state.log_end_offset, offset):

@@ -81,12 +81,15 @@ class Journal(Protocol):
 class Tail(Log):
     """The log of a coordinated partition: an in-memory list of the batches that are not tiered.
 
-    Its records and its log start come only from the journal.
+    Its records and its log start come only from the journal. Records are *released* once they are
+    tiered or deleted, so that they need no WAL file. A rolled segment can be *folded* to save
+    memory: its list of batches is dropped, and is read from the journal again when it is needed. A
+    segment's `files` has one item for each batch.
 
     Attributes:
         journal: Set if this broker can reach batch coordinators.
-        journal_released_offset: The released offset in the journal, where new tails start. The
-            broker that tiers the partition can be ahead of it.
+        journal_released_offset: The offset below which the journal knows records to be released.
+            New tails start there. The broker that tiers the partition can be ahead of it.
     """
 
     diskless: TailSegments
@@ -146,7 +149,13 @@ class Tail(Log):
         return self.journal_released_offset
 
     def extend(self, entries: bytes, on_stored: OnStored | None = None) -> None:
-        """See `EntryWriter.add`."""
+        """Adds journal entries that begin at the log end, and wakes the waiters.
+
+        `on_stored` receives the WAL file, position and size of each added batch.
+
+        Raises:
+            CorruptDataError: An entry is damaged. Those before it are added.
+        """
         try:
             self._writer.add(entries, on_stored)
         finally:
@@ -159,7 +168,8 @@ class Tail(Log):
     def hide_compactable(self) -> None:
         """Serves a compacted topic's released records only from remote storage.
 
-        A reader must not find a value here, and then miss its tombstone there.
+        Compaction runs there. A reader must not find a value in the tail, and then miss its
+        tombstone in remote storage.
         """
         if self.config.compact:
             self.serve_remotely_below(self.journal_released_offset)
@@ -169,29 +179,41 @@ class Tail(Log):
         self._is_online = False
 
     def is_older_than(self, segment: WalBatches, wal_epoch: int, time_ms: int) -> bool:
-        """A new home's segment is young, but its batches need not be."""
+        """Whether a segment was begun, or its first batch was written, by `time_ms` or `wal_epoch`.
+
+        On a new home the segment is young, but its batches need not be.
+        """
         return segment.started_ms <= time_ms or segment.predates(wal_epoch, time_ms)
 
     async def limit_rolled_batches(self, max_batches: int, in_use_since_ms: int) -> int:
-        """Keeps the newest that fit. Tiering normally keeps them few."""
-        kept = 0
-        for segment in self.diskless.all[-2::-1]:
-            is_needed = (
+        """Keeps the newest rolled segments that fit in `max_batches`, and returns the batches kept.
+
+        An older segment is folded, or is served from remote storage if it is released. A segment
+        always stays if it has fillers, is folded already, or was begun after `in_use_since_ms`.
+        Tiering normally keeps the rolled segments few.
+        """
+        kept_batches = 0
+        rolled_newest_first = self.diskless.all[-2::-1]
+        for segment in rolled_newest_first:
+            must_stay = (
                 segment.has_fillers or segment.is_folded or segment.started_ms > in_use_since_ms
             )
-            if is_needed or kept + len(segment.files) <= max_batches:
-                kept += len(segment.files)
+            if must_stay or kept_batches + len(segment.files) <= max_batches:
+                kept_batches += len(segment.files)
             elif segment.end_offset > self.diskless.released_offset:
                 self.fold(segment)
             else:
                 self.serve_remotely_below(segment.end_offset)
                 await self.apply_local_retention()
                 break
-        return kept
+        return kept_batches
 
     @property
     def max_timestamp_start_offset(self) -> int:
-        """A new tail begins after the tiered records, and must answer as an old one does."""
+        """Where ListOffsets begins to look for the largest timestamp: at the log start.
+
+        A new tail begins after the tiered records, and must give the same answer as an old one.
+        """
         return self.log_start_offset
 
     async def catch_up(self) -> None:
@@ -255,6 +277,10 @@ class Tail(Log):
     def rolled_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
+        """Describes at most `limit` rolled segments, from the batch that holds `from_offset` on.
+
+        A segment without timestamps reports the time of its roll.
+        """
         from_offset = max(from_offset, self._state.held_start_offset)
         return [
             describe_from(
@@ -268,6 +294,15 @@ class Tail(Log):
 
     @asynccontextmanager
     async def segment_data(self, base_offset: int) -> AsyncIterator[LogSegmentData]:
+        """Yields the log and indexes of a rolled segment, from the batch that begins at `base_offset`.
+
+        It first waits for the journal's mirror, so that a rebuild would give the records the same
+        offsets.
+
+        Raises:
+            RemoteResourceNotFoundError: No batch of a rolled segment begins there, or the segment's
+                producer snapshot was dropped.
+        """
         state, segment = self._state, await self._unfolded(base_offset)
         if (
             base_offset >= self.active_base_offset
@@ -295,14 +330,17 @@ class Tail(Log):
         await self._journal.await_mirror()
 
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
-        """Raises the log start in the journal first, so that no new tail looks for the segments that are deleted next.
+        """Raises the log start in the journal and then here, and returns whether it moved.
+
+        The journal comes first, so that no new tail looks for the segments that are deleted next.
 
         Raises:
-            UnavailableError: The journal does not have it yet.
+            UnavailableError: The journal does not have the new start yet.
         """
         before = self._state.log_start_offset
         if offset > before:
             await self._journal.raise_start(min(offset, self._state.high_watermark))
+        # The journal's update may have moved the start already during the wait.
         return self.move_log_start(offset, reason) or self._state.log_start_offset > before
 
     def restart_at(self, offset: int, log_start_offset: int) -> None:
@@ -351,6 +389,7 @@ class Tail(Log):
         return self.journal
 
     def _roll(self) -> None:
+        """Closes the active segment with a producer snapshot and begins another, unless it is empty."""
         state, active = self._state, self._segments[-1]
         if active.files:
             active.rolled_ms, active.snapshot = self._clock.now_ms(), state.producers.to_snapshot()
@@ -378,6 +417,7 @@ class Tail(Log):
         producers: ProducerState,
         epochs: Iterable[LeaderEpochEntry],
     ) -> None:
+        """Empties the tail, so that the next record gets `offset`, with these producers and epochs."""
         state = self._state
         state.producers, state.leader_epochs = producers, LeaderEpochCache(epochs)
         state.log_start_offset = log_start_offset
@@ -391,6 +431,10 @@ class Tail(Log):
         self.waiters.wake()
 
     def _apply_rule(self, reason: RetentionReason) -> int:
+        """Drops the oldest segments that breach one retention rule, and returns their number.
+
+        Only segments whose records are all released are dropped.
+        """
         state, now_ms = self._state, expiry_time_ms(self._clock)
         summaries = (
             SegmentSummary(
@@ -414,9 +458,11 @@ class Tail(Log):
         return count
 
     async def _unfolded(self, offset: int) -> TailSegment:
-        """Returns the segment that may hold an offset, reloaded from the journal if it was folded.
+        """Returns the segment that may hold `offset`, reloaded from the journal if it was folded.
 
-        The local log then starts after any released batches.
+        The journal omits released batches. If the segment began with such batches, the local log
+        then starts after them. If it had no others, it is dropped with all older segments, and the
+        first remaining segment is returned.
 
         Raises:
             AquiferError: The journal cannot be read.
@@ -429,23 +475,25 @@ class Tail(Log):
                 entries = await self._journal.entries(
                     range(segment.base_offset, segment.end_offset)
                 )
-                start = offset_of(entries) if entries else segment.end_offset
-                state = _empty_state(self.topic_id_partition, self._state.config, start)
-                again = TailSegment(start, segment.started_ms, state.config)
-                EntryWriter(state, [again], self._clock, None).add(entries, None)
-                if again.end_offset != segment.end_offset:
+                first_unreleased = offset_of(entries) if entries else segment.end_offset
+                scratch_state = _empty_state(
+                    self.topic_id_partition, self._state.config, first_unreleased
+                )
+                reloaded = TailSegment(first_unreleased, segment.started_ms, scratch_state.config)
+                EntryWriter(scratch_state, [reloaded], self._clock, None).add(entries, None)
+                if reloaded.end_offset != segment.end_offset:
                     raise CorruptDataError(
                         f"the journal ends a segment of {self.topic_id_partition} at offset"
-                        f" {again.end_offset}, not at {segment.end_offset}"
+                        f" {reloaded.end_offset}, not at {segment.end_offset}"
                     )
-                if start > segment.base_offset:
-                    self.serve_remotely_below(start)
+                if first_unreleased > segment.base_offset:
+                    self.serve_remotely_below(first_unreleased)
                 if not entries:
-                    del self._segments[: segments.index_of(start)]
+                    del self._segments[: segments.index_of(first_unreleased)]
                     return self._segments[0]
-                again.aborted, again.snapshot = segment.aborted, segment.snapshot
-                again.rolled_ms = segment.rolled_ms
-                segments.swap(segment, again)
+                reloaded.aborted, reloaded.snapshot = segment.aborted, segment.snapshot
+                reloaded.rolled_ms = segment.rolled_ms
+                segments.swap(segment, reloaded)
         return segment
 
 

@@ -58,8 +58,10 @@ class RemoteOnlyLog(Tail):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
-        """Reads like `Tail.read`, except that an offset beyond the end is not out of range: only
-        `SourceLog` can tell whether the source has it.
+        """Reads as any tail does, but treats an offset beyond the log end as the log end.
+
+        Such an offset is not out of range here, because only `SourceLog` can tell whether the
+        source cluster has it.
         """
         offset = min(fetch_offset, self.log_end_offset)
         return await super().read(
