@@ -11,9 +11,10 @@ INTERRUPTED = 130
 
 @contextmanager
 def exiting_on_interrupt(program: str) -> Iterator[None]:
-    """Ends the process with one line at Ctrl-C, without cleaning up.
+    """Within this context, Ctrl-C prints one line and ends the process, without cleaning up.
 
-    Catching KeyboardInterrupt is not enough: imports turn it into other errors, or print and ignore it.
+    Catching KeyboardInterrupt is not enough: imports turn it into other errors, or print and ignore
+    it. A SIGINT handler other than Python's default is left in place.
     """
 
     def leave(*_: object) -> None:
@@ -24,5 +25,6 @@ def exiting_on_interrupt(program: str) -> Iterator[None]:
     with ExitStack() as stack:
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             with suppress(ValueError):  # not the main thread
+                # The inner call installs `leave`, and returns the handler to restore on exit.
                 stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, leave))
         yield

@@ -19,7 +19,8 @@ _INDEX_SHARE: Final = 20 / 16384
 """Each batch of the usual size has an entry in the offset index and one in the time index."""
 _FETCHES_MANY: Final = (4, 2, 0)
 """Since this release, a fetch reads up to 50 cold partitions instead of one."""
-# The key, the number of partitions from which a value is too low, that value's bound, and what it does.
+# Each entry has a setting, the number of led partitions from which it matters, its lowest
+# sufficient value, and the effect of a lower one.
 _NEEDS: Final = (
     ("remote.log.reader.max.pending.tasks", 13, 400, (
 "lets a few consumers that replay fill the queue of remote reads, and fail"
@@ -33,8 +34,13 @@ _NEEDS: Final = (
 def low_limits(
     cluster: ApacheCluster, broker_id: int, configs: Mapping[str, str]
 ) -> Iterator[tuple[str, str, str]]:
-    """Yields each setting that is too low for a broker, with its effect and a better value."""
-    led = [
+    """Yields (setting, effect, advised value) for each of a broker's `configs` that is too low.
+
+    What suffices depends on the tiered partitions that the broker leads. The limits on remote reads
+    matter only if its release may read many cold partitions in one fetch. The index cache should
+    hold the indexes of one segment for each partition.
+    """
+    segment_sizes = [
         topic.settings["segment.bytes"] if topic.settings else 0
         for topic in cluster.topics
         for partition in topic.info.partitions
@@ -42,13 +48,14 @@ def low_limits(
     ]
     fetches_many = release_of("", cluster.metadata_levels.get(broker_id)).last >= _FETCHES_MANY
     needs = [
-        (key, bound, f"with {count} or more tiered partitions {effect}", ADVISED[key])
-        for key, count, bound, effect in _NEEDS
-        if fetches_many and len(led) >= count
+        (key, minimum, f"with {count} or more tiered partitions {effect}", ADVISED[key])
+        for key, count, minimum, effect in _NEEDS
+        if fetches_many and len(segment_sizes) >= count
     ]
-    index_bytes = int(sum(led) * _INDEX_SHARE)
+    index_bytes = int(sum(segment_sizes) * _INDEX_SHARE)
     effect = "cannot hold the indexes of one segment for each tiered partition"
+    # The advised size is a power of two, between two and four times what is needed.
     needs.append((_INDEX_CACHE, index_bytes, effect, str(2 << index_bytes.bit_length())))
-    for key, bound, effect, advised in needs:
-        if configs.get(key, "").isdecimal() and int(configs[key]) < bound:
+    for key, minimum, effect, advised in needs:
+        if configs.get(key, "").isdecimal() and int(configs[key]) < minimum:
             yield key, effect, advised

@@ -1,4 +1,8 @@
-"""Finds the broker nodes that clients cannot use as they use the others."""
+"""Finds the broker nodes that clients cannot use as they use the others.
+
+An *offer* is something that a broker provides to clients, such as a listener, a security protocol
+or a SASL mechanism. A broker compares its offers with the others', and states its *differences*.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -25,20 +29,21 @@ _PLAIN_KINDS: Final = (Kind.LISTENER, Kind.PROTOCOL, Kind.MECHANISM, Kind.VALID,
 def difference_findings(
     brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo]
 ) -> Iterator[Finding]:
-    """Yields a finding for each running broker that says that it differs, or serves without what
-    half of the brokers offer.
+    """Yields a finding for each running broker that differs from the others in its offers.
+
+    Either the broker says so itself, or it lacks an offer that at least half of the brokers state.
     """
     live = [broker for broker in brokers if broker.alive]
     working = {broker.broker_id for broker in serving(live, coordinated=False)}
-    stated = {
+    offers_by_broker = {
         broker.broker_id: {offer for offer in offers_of(broker) if offer.kind in _PLAIN_KINDS}
         for broker in live
         if not broker.differences and ClusterLevel.known(broker.level).states_offers
     }
-    counts = Counter(offer for offers in stated.values() for offer in offers)
-    usual = {offer for offer, count in counts.items() if 2 * count >= len(stated)}
+    counts = Counter(offer for offers in offers_by_broker.values() for offer in offers)
+    usual_offers = {offer for offer, count in counts.items() if 2 * count >= len(offers_by_broker)}
     for broker in live:
-        missing = usual - stated.get(broker.broker_id, usual)
+        missing = usual_offers - offers_by_broker.get(broker.broker_id, usual_offers)
         if differences := broker.differences or lacks(missing):
             is_working = broker.broker_id in working
             yield _difference(broker.broker_id, differences, topics, is_working=is_working)
@@ -47,43 +52,54 @@ def difference_findings(
 def _difference(
     broker_id: int, differences: Sequence[str], topics: Sequence[TopicInfo], *, is_working: bool
 ) -> Finding:
+    """Returns the finding for a broker that differs. `is_working` says that it still serves clients.
+
+    It is an error if the broker has withdrawn, but still leads partitions.
+    """
     name = f"broker {broker_id}"
     cause = f"{name} differs from the other brokers: {'; '.join(differences)}."
     if is_working:
         effect = "It serves, so clients that rely on that cannot use its partitions and groups"
         return FindingCode.BROKER_DIFFERS.found(name, f"{cause} {effect}", _REMEDY)
-    led = [
+    led_partitions = [
         (topic.name, info.partition)
         for topic in topics
         for info in topic.partitions
         if info.leader == broker_id
     ]
-    if not led:
+    if not led_partitions:
         effect = "It takes no partitions or groups"
         return FindingCode.BROKER_DIFFERS.found(name, f"{cause} {effect}", _REMEDY)
-    effect = f"It still leads {counted(len(led), 'partition')} that no other broker can take"
-    finding = FindingCode.BROKER_DIFFERS.found(name, f"{cause} {effect}", _REMEDY, led)
+    effect = (
+        f"It still leads {counted(len(led_partitions), 'partition')} that no other broker can take"
+    )
+    finding = FindingCode.BROKER_DIFFERS.found(name, f"{cause} {effect}", _REMEDY, led_partitions)
     return replace(finding, severity=Severity.ERROR)
 
 
 def address_findings(
     brokers: Sequence[BrokerInfo], rows: Sequence[BrokerState]
 ) -> Iterator[Finding]:
-    """Yields a finding for each broker that answers, but not at an address where others do, or only
-    on its port for brokers.
+    """Yields a finding for each running broker with a client listener that cannot be reached from here.
 
-    An address that works for no broker may be meant for another network.
+    `rows` has the results of connecting to the brokers. A listener that works on no broker may be
+    meant for another network, so it counts only if all of the broker's client listeners fail.
     """
     errors = {
         row.broker_id: row.listener_errors for row in rows if row.alive and row.kafka_reachable
     }
-    working = {name for own in errors.values() for name, error in own.items() if error is None}
+    working_listeners = {
+        name
+        for listener_errors in errors.values()
+        for name, error in listener_errors.items()
+        if error is None
+    }
     for broker in brokers:
-        own = errors.get(broker.broker_id, {})
+        listener_errors = errors.get(broker.broker_id, {})
         failed = [
             f"listener {name} at {error}"
-            for name, error in own.items()
-            if error and (name in working or all(own.values()))
+            for name, error in listener_errors.items()
+            if error and (name in working_listeners or all(listener_errors.values()))
         ]
         if failed and not broker.differences:
             yield FindingCode.BROKER_DIFFERS.found(

@@ -1,4 +1,10 @@
-"""Whether the services and brokers serve."""
+"""Probes the services and the broker nodes from this machine, and turns the results into findings.
+
+A *replica* here is one process of a service, and a `peer` is the client for it. An *outage* is a
+dependency, such as the database or the object store, that a running service cannot use. A storage
+service *verifies* its store if it checks by itself that this is the store that the metadata
+describes.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -173,20 +179,26 @@ async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceS
 
 
 async def _outage(peer: Peer, state: State, deadline_s: float | None) -> Outage | None:
+    """Returns the first dependency that a reachable service reports as unusable, if any.
+
+    A service that is not serving is asked about the dependencies that it needs to serve, and one
+    that is serving about those that it needs only for writes.
+    """
     for dependency in _DEPENDENCIES:
-        # Open connections keep a service serving although its login is refused.
+        # The database login is checked in both states, because open connections keep a service
+        # serving although its login is refused.
         may_fail = dependency is _LOGIN or dependency.only_writes == (state is State.SERVING)
         if dependency.role is peer.role and may_fail:
-            with suppress(AquiferError):  # It has no such dependency.
+            with suppress(AquiferError):  # The service has no such dependency.
                 if trouble := await peer.health(deadline_s).dependency_trouble(dependency.probe):
                     return Outage(dependency, trouble)
     return None
 
 
 async def describe_service(peer: Peer, deadline_s: float | None = None) -> ServiceState:
-    """Describes a replica of a service, and adds a storage service's capabilities.
+    """Probes a replica of a service, and adds the capabilities if it is a storage service.
 
-    Nothing is asked of its store or database.
+    No request reaches the service's store or database.
     """
     found = await probe_service(peer, deadline_s)
     if not isinstance(peer, Storage) or found.state is State.UNREACHABLE:
@@ -204,7 +216,10 @@ async def service_row(session: Session, peer: Peer) -> ServiceState:
 
 
 async def with_store_sample(session: Session, peer: Peer, found: ServiceState) -> ServiceState:
-    """Adds the error of a storage service that does not verify its store, and has the wrong one."""
+    """Returns `found`, with an error if it is a storage service that seems to have the wrong store.
+
+    Only a service that does not verify its store itself, and has no outage, is checked.
+    """
     is_unverified = found.capabilities is not None and not found.capabilities.verifies_store
     if not isinstance(peer, Storage) or not is_unverified or found.outage:
         return found
@@ -212,7 +227,10 @@ async def with_store_sample(session: Session, peer: Peer, found: ServiceState) -
 
 
 async def _sample_store(session: Session, storage: Storage) -> str | None:
-    """Returns an error text if a storage service that does not verify its store has none of the newest segments."""
+    """Returns an error text if a storage service has none of the newest segments in the metadata.
+
+    Returns None if it has one, if the metadata has no segments, or if a call fails.
+    """
     try:
         sample = await session.metadata.sample_segments()
         for segment in sample.segments:
@@ -227,9 +245,9 @@ async def _sample_store(session: Session, storage: Storage) -> str | None:
 
 
 async def broker_row(session: Session, broker: BrokerInfo) -> BrokerState:
-    """Connects to a broker's listeners and checks its log service.
+    """Connects to a broker's listeners, probes its log service, and returns its state.
 
-    One without a lease is down anyway, and gets a second.
+    A broker without a lease is down anyway, so its listeners get only a second to answer.
     """
     timeout_s = session.options.timeout_s if broker.alive else 1.0
     (address, error), errors = await asyncio.gather(
@@ -253,9 +271,11 @@ async def broker_row(session: Session, broker: BrokerInfo) -> BrokerState:
 
 
 async def kafka_address(broker: BrokerInfo, timeout_s: float) -> tuple[str | None, str | None]:
-    """The first listener that takes connections, or else the first one with its error.
+    """Returns (address, None) for the broker's first listener that accepts a connection.
 
-    The last is the inter-broker listener, whose port may be random.
+    If none does, it returns the first listener's address and error, or (None, None) without
+    listeners. The first is preferred because the last is the inter-broker listener, whose port may
+    be random.
     """
     failures = []
     for endpoint in broker.endpoints:
@@ -267,7 +287,7 @@ async def kafka_address(broker: BrokerInfo, timeout_s: float) -> tuple[str | Non
 
 
 async def listener_errors(broker: BrokerInfo, timeout_s: float) -> dict[str, str | None]:
-    """Tries each listener that clients may use, if the broker runs."""
+    """Returns the connection error, or None, of each client listener by name; empty if the broker is down."""
     endpoints = [
         each for each in broker.endpoints if broker.alive and each.listener != INTER_BROKER_ENDPOINT
     ]
@@ -304,21 +324,23 @@ def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
 
 
 def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
-    """Yields a finding for each store or database that is unavailable, and each replica that is
-    down or refuses its store.
+    """Yields a finding for each outage, and for each replica that is down or refuses its store.
+
+    An outage of a store or database is one finding, however many replicas report it. Each remedy
+    says what does not work meanwhile.
     """
     has_no_nodes = any(row.state is State.NOT_NEEDED for row in rows)
-    without = _WITHOUT_BESIDE_APACHE_KAFKA if has_no_nodes else _WITHOUT
+    effect_without = _WITHOUT_BESIDE_APACHE_KAFKA if has_no_nodes else _WITHOUT
     serving = {row.role for row in rows if row.is_serving}
     effects = {
-        role: "another replica serves" if role in serving else f"meanwhile {without[role]}"
+        role: "another replica serves" if role in serving else f"meanwhile {effect_without[role]}"
         for role in Role
     }
-    reporters = defaultdict(list)
+    addresses_by_outage = defaultdict(list)
     for row in rows:
         if row.outage:
-            reporters[row.outage].append(row.address)
-    for outage, addresses in reporters.items():
+            addresses_by_outage[row.outage].append(row.address)
+    for outage, addresses in addresses_by_outage.items():
         if outage.dependency is _LOGIN:
             yield _login_finding(addresses)
             continue
@@ -356,6 +378,10 @@ def _login_finding(addresses: Sequence[str]) -> Finding:
 
 
 def _outage_finding(outage: Outage, addresses: Sequence[str], effect: str) -> Finding:
+    """Returns the finding for a dependency that the replicas at `addresses` cannot use.
+
+    `effect` is a clause on what does not work meanwhile.
+    """
     dependency = outage.dependency
     action = (
         f"Check {dependency.name} and the network to it"
@@ -375,12 +401,12 @@ def _outage_finding(outage: Outage, addresses: Sequence[str], effect: str) -> Fi
 def broker_findings(rows: Sequence[BrokerState]) -> Iterator[Finding]:
     """Yields a finding for each broker that is down or does not answer."""
     for row in rows:
-        number = row.broker_id
-        name = f"broker {number}"
+        broker_id = row.broker_id
+        name = f"broker {broker_id}"
         if not row.alive:
             remedy = (
-                f"start it. If it is gone for good, run `aquifer brokers drain {number} --apply`"
-                f" and then `aquifer brokers remove {number}`"
+                f"start it. If it is gone for good, run `aquifer brokers drain {broker_id} --apply`"
+                f" and then `aquifer brokers remove {broker_id}`"
             )
             if row.stateless:
                 remedy = "start any broker in its place; a stateless broker's id never returns"

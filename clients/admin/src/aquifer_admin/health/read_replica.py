@@ -53,6 +53,7 @@ async def read_replica_state(metadata: Metadata) -> ReadReplicaState | None:
 
 
 def _lag(lag: pb.ReplicaLag) -> ReplicaLag:
+    """Converts a reported lag. The number of offsets is unknown if no partition's end is known."""
     is_unknown = 0 < lag.partitions == lag.unknown_partitions
     return ReplicaLag(
         topic=lag.topic or None,

@@ -1,4 +1,9 @@
-"""Offline and under-replicated partitions, with the brokers each one is missing."""
+"""Finds offline and under-replicated partitions, and the brokers that each is waiting for.
+
+A *missing log* is a replica's log that its running broker cannot find, as after the loss of a disk.
+A partition is *recovering* while its leader's log may have lost committed records and takes no
+writes.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -27,7 +32,11 @@ class PartitionCondition(StrEnum):
 class UnhealthyPartition:
     """A partition that is offline, recovering or under-replicated.
 
-    A coordinated one waits for no particular broker, since any can serve it.
+    Attributes:
+        waiting_for: the brokers that must return or catch up. A coordinated partition waits for no
+            particular broker, since any can serve it.
+        failed_disks: the brokers whose replica is offline.
+        missing_logs: the brokers whose missing logs keep the partition offline.
     """
 
     topic: str
@@ -47,7 +56,7 @@ def is_under_replicated(partition: PartitionInfo) -> bool:
 
 
 def unhealthy_partitions(snapshot: Snapshot) -> list[UnhealthyPartition]:
-    """Lists the unhealthy partitions, starting with those that serve nothing."""
+    """Lists the offline, recovering and under-replicated partitions, with the under-replicated last."""
     rows = [
         UnhealthyPartition(
             topic=topic.name,
@@ -76,9 +85,9 @@ def count_leaderless(snapshot: Snapshot) -> int:
 
 
 def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Finding]:
-    """Yields a finding for each state and remedy.
+    """Yields one finding for the partitions in each state, separately for coordinated partitions.
 
-    `missing_log_findings` has those of partitions that wait for a missing log.
+    Partitions that wait for a missing log are left to `missing_log_findings`.
     """
     by_state = defaultdict(list)
     for row in unhealthy:
@@ -86,7 +95,7 @@ def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Findin
             by_state[row.state, row.coordinated].append(row)
     leaderless = sum(row.state is not PartitionCondition.UNDER_REPLICATED for row in unhealthy)
     for (state, coordinated), rows in by_state.items():
-        awaited = sorted({number for row in rows for number in row.waiting_for})
+        awaited = sorted({broker_id for row in rows for broker_id in row.waiting_for})
         brokers = _brokers(awaited)
         if coordinated and not awaited:
             brokers = "a broker; any new one will do"
@@ -116,7 +125,7 @@ def missing_log_findings(snapshot: Snapshot) -> Iterator[Finding]:
     ]
     if not waiting:
         return
-    lacking = sorted({number for _, info in waiting for number in info.missing_replicas})
+    lacking = sorted({broker_id for _, info in waiting for broker_id in info.missing_replicas})
     topic, info = waiting[0]
     name = f"{topic.name}-{info.partition}" + (" in the trash" if topic.is_hidden else "")
     yield FindingCode.LOG_MISSING.found(
@@ -132,11 +141,12 @@ def missing_log_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Yields a finding if topics in the trash lack replicas.
+    """Yields a finding if partitions of topics in the trash are offline or under-replicated.
 
-    No client waits for them, so it is a warning even without a leader.
+    No client waits for them, so it is a warning even without a leader. Partitions that wait for a
+    missing log are left to `missing_log_findings`.
     """
-    lacking = [
+    unhealthy = [
         (topic, partition)
         for topic in snapshot.hidden_topics
         if not is_coordinated(topic.configs)
@@ -144,23 +154,23 @@ def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
         if (partition.leader < 0 or is_under_replicated(partition))
         and not _lacking_brokers(partition)
     ]
-    if lacking:
-        awaited = sorted({number for pair in lacking for number in _waiting_for(*pair)})
+    if unhealthy:
+        awaited = sorted({broker_id for pair in unhealthy for broker_id in _waiting_for(*pair)})
         remedy = f"start {_brokers(awaited)}, or wait while the replicas there catch up"
-        if crowded := sorted(
+        if short_of_disk := sorted(
             {
-                number
-                for _, info in lacking
-                for number in info.offline_replicas
-                if number not in info.missing_replicas
+                broker_id
+                for _, info in unhealthy
+                for broker_id in info.offline_replicas
+                if broker_id not in info.missing_replicas
             }
         ):
-            remedy = f"make room on the disks of {_brokers(crowded)}: a nearly full one gives up deleted topics"
+            remedy = f"make room on the disks of {_brokers(short_of_disk)}: a nearly full one gives up deleted topics"
         yield FindingCode.PARTITION_UNDER_REPLICATED.found(
             "trash",
-            f"{counted(len(lacking), 'partition')} in the trash, such as "
-            f"{lacking[0][0].name}-{lacking[0][1].partition}, "
-            f"{'lacks' if len(lacking) == 1 else 'lack'} replicas",
+            f"{counted(len(unhealthy), 'partition')} in the trash, such as "
+            f"{unhealthy[0][0].name}-{unhealthy[0][1].partition}, "
+            f"{'lacks' if len(unhealthy) == 1 else 'lack'} replicas",
             remedy,
         )
 
@@ -207,13 +217,20 @@ def _state(partition: PartitionInfo) -> PartitionCondition:
 def _lacking_brokers(partition: PartitionInfo) -> list[int]:
     """Returns the brokers whose missing logs keep a partition offline.
 
-    There are none while a broker that may stand in has yet to return.
+    Those are the replicas that may hold every committed record and have not reported a log end. The
+    result is empty while one of them is merely absent, because that broker may return with its log.
     """
     unreported = [each for each in partition.possibly_complete if each not in partition.log_ends]
     return unreported if partition.missing_replicas.keys() >= {*unreported} else []
 
 
 def _waiting_for(topic: TopicInfo, partition: PartitionInfo) -> list[int]:
+    """Returns the brokers that an unhealthy partition is waiting for; none if it is coordinated.
+
+    With a leader, those are the replicas outside the ISR. Without one, they are the first of these
+    that is not empty: the brokers with missing logs, the ISR, the former ISR members that have not
+    reported their log, and all replicas that have not.
+    """
     if is_coordinated(topic.configs):
         return []
     if partition.leader >= 0:

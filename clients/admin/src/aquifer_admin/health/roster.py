@@ -1,4 +1,9 @@
-"""Joins what the replicas report to the metadata service with what probes from here have found."""
+"""Joins what the services' replicas report to the metadata service with the probes from here.
+
+A *replica* here is one process of a service, and the *roster* is the metadata service's list of
+them. A replica is *silent* if its reports have stopped without a shutdown. A `ServiceState` is the
+result of probing a replica from this machine.
+"""
 
 import socket
 from collections.abc import Sequence
@@ -24,7 +29,7 @@ _ADDRESS_KEPT_MS: Final = 3_600_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Level:
-    """The cluster level, the highest that the metadata service knows, and the processes that lack the latter."""
+    """The cluster level, the `latest` that the metadata service knows, and the processes `behind` that."""
 
     level: int
     latest: int
@@ -38,7 +43,7 @@ class Level:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Roster:
-    """The metadata service's replicas and findings.
+    """The replicas that report to the metadata service, and that service's findings about them.
 
     Attributes:
         probed: The replicas that were also probed from here, each with the result.
@@ -52,8 +57,10 @@ class Roster:
 
     @property
     def others(self) -> list[Replica]:
-        """The replicas that no other table shows: those that were not probed, and coordinators that
-        have fallen silent.
+        """The replicas that no other table of `aquifer status` shows.
+
+        Those are the replicas that were not probed and have not been stopped. Brokers and
+        coordinators have their own tables, so of them only silent coordinators are included.
         """
         return [
             row
@@ -83,7 +90,10 @@ class Roster:
         return next((row.version or None for row in running), None)
 
     def without_stopped(self, rows: Sequence[ServiceState]) -> list[ServiceState]:
-        """Leaves out the replicas that were stopped on purpose, if another of their service serves."""
+        """Returns the probe results, without those of replicas that were stopped on purpose.
+
+        Such a replica is left out only if another replica of its service serves.
+        """
         serving = {row.role for row in rows if row.is_serving}
         stopped = {
             row.address
@@ -96,13 +106,14 @@ class Roster:
 
 
 async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roster:
-    """Reads the roster, and finds the probed replicas in it."""
+    """Reads the roster, and matches the probe results `rows` to its replicas by their addresses."""
     response = await metadata.describe_roster()
     replicas = list(map(replica_from_pb, response.replicas))
     addresses = await in_parallel(resolved(row.address) for row in rows)
     return Roster(
         replicas=[replica for replica in replicas if not replica.is_replaced],
         findings=list(map(finding_from_pb, response.findings)),
+        # A metadata service that reports no levels counts as being of the previous release.
         level=Level(
             level=response.cluster_level or previous_release.LEVEL,
             latest=response.latest_level or previous_release.LEVEL,
@@ -110,28 +121,35 @@ async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roste
         ),
         probed=[
             (replica, row)
-            for row, own in zip(rows, addresses, strict=True)
-            if (replica := replica_at(replicas, row.role, row.address, own, socket.gethostname()))
+            for row, resolved_addresses in zip(rows, addresses, strict=True)
+            if (
+                replica := replica_at(
+                    replicas, row.role, row.address, resolved_addresses, socket.gethostname()
+                )
+            )
         ],
     )
 
 
 async def roster_findings(roster: Roster) -> list[Finding]:
-    """Returns what the roster adds to the probes, which are newer.
+    """Returns the roster's findings, corrected by the probes from here, which are newer.
 
-    A silent replica that answers here is cut off, and not down.
+    A finding about a probed replica is dropped, unless the replica answered and the finding is
+    about a peer that it cannot reach. Silent replicas that accept connections from here are not
+    down but cut off from the metadata service, and get one finding that says so.
     """
     # Replicas on the loopbacks of several hosts share a name, and only one of them was probed.
     unprobed = {replica.name for replica in roster.others}
-    states = {
+    probed_states = {
         replica.name: row.state for replica, row in roster.probed if replica.name not in unprobed
     }
 
     async def is_cut_off(replica: Replica) -> bool:
-        if replica.name in states:
-            return states[replica.name] is not State.UNREACHABLE
+        """Whether a silent replica can be reached from here, by its probe or a new connection."""
+        if replica.name in probed_states:
+            return probed_states[replica.name] is not State.UNREACHABLE
         if replica.host != socket.gethostname() and not is_exposed(replica.address):
-            return False
+            return False  # It listens on the loopback of another host.
         host, _, port = replica.address.rpartition(":")
         is_recent = replica.reported_ago_ms < _ADDRESS_KEPT_MS and port.isdecimal()
         return is_recent and not await connect_error(host.strip("[]"), int(port), _CONNECT_S)
@@ -142,8 +160,9 @@ async def roster_findings(roster: Roster) -> list[Finding]:
     found = [
         finding
         for finding in roster.findings
-        if finding.subject not in cut_off and states.get(finding.subject) is not State.UNREACHABLE
-        if finding.subject not in states or finding.code == FindingCode.PEER_UNREACHABLE
+        if finding.subject not in cut_off
+        and probed_states.get(finding.subject) is not State.UNREACHABLE
+        if finding.subject not in probed_states or finding.code == FindingCode.PEER_UNREACHABLE
     ]
     if cut_off:
         finding = FindingCode.PEER_UNREACHABLE.found(

@@ -1,4 +1,8 @@
-"""Follows the services while the checks run, so that no check waits for a store or database that hangs."""
+"""Follows the services while the checks run, so that no check waits for a store or database that hangs.
+
+A *replica* here is one process of a service. A store or database is *silent* if the service reports
+that it does not answer.
+"""
 
 import asyncio
 from collections.abc import Coroutine, Sequence
@@ -41,13 +45,17 @@ class ServiceWatch:
 
     @classmethod
     async def begin(cls, session: Session) -> Self:
-        """Probes every replica, also behind one name."""
+        """Probes every replica of every service, including each of several behind one DNS name.
+
+        A replica gets a shorter deadline if its service has others.
+        """
         session = await session.by_address()
         short_s = min(session.options.timeout_s, _ONE_OF_SEVERAL_S)
-        several = {role for role in Role if session.replicas(role)[1:]}
+        replicated_roles = {role for role in Role if session.replicas(role)[1:]}
         peers = [peer for role in Role for peer in session.replicas(role)]
         states = await in_parallel(
-            describe_service(peer, short_s if peer.role in several else None) for peer in peers
+            describe_service(peer, short_s if peer.role in replicated_roles else None)
+            for peer in peers
         )
         return cls(session, dict(zip(peers, states, strict=True)))
 
@@ -57,7 +65,11 @@ class ServiceWatch:
         return list(self._states.values())
 
     async def sample_stores(self) -> None:
-        """Compares the store of each storage service that does not do so itself with metadata."""
+        """Checks that each storage service has the store that the metadata describes.
+
+        Services that verify their store themselves are skipped. A mismatch becomes the `error` of
+        the service's state.
+        """
         for peer, state in list(self._states.items()):
             if state.capabilities is not None and not state.capabilities.verifies_store:
                 with suppress(AquiferError):  # the outage has its own finding
@@ -67,10 +79,14 @@ class ServiceWatch:
     async def unless_silent[T](
         self, role: Role, check: Coroutine[Any, Any, T], grace_s: float = 0.0
     ) -> T:
-        """Runs a check that needs a service's store or database. While it takes long, the service is probed again.
+        """Returns the result of `check`, unless the store or database that it needs is silent.
+
+        `role` is the service in front of that store or database. While the check runs, the
+        service's replicas are probed every second.
 
         Args:
-            grace_s: How long the check may still run once they are known not to answer.
+            grace_s: How long the check may still run once the store or database is known to be
+                silent.
 
         Raises:
             AquiferError: The check failed, or was given up.
@@ -90,11 +106,11 @@ class ServiceWatch:
             await asyncio.gather(task, return_exceptions=True)
 
     def _silence(self, role: Role) -> str | None:
-        """Says what does not answer, if no replica of a service serves for that reason."""
-        own = [state for state in self._states.values() if state.role is role]
-        if any(state.is_serving for state in own):
+        """Returns a clause that names the silent store or database, if no replica of `role` serves."""
+        replicas = [state for state in self._states.values() if state.role is role]
+        if any(state.is_serving for state in replicas):
             return None
-        outages = (state.outage for state in own if state.outage)
+        outages = (state.outage for state in replicas if state.outage)
         return next((outage.text for outage in outages if outage.trouble is Trouble.SILENT), None)
 
     async def _recheck(self, peer: Peer) -> None:

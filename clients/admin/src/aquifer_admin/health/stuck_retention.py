@@ -1,4 +1,7 @@
-"""Warns of records that are dated in the future. Retention by time deletes nothing from their segment on."""
+"""Warns of records that are dated in the future.
+
+Retention by time deletes nothing from the segment of such a record on, and so is *stuck*.
+"""
 
 import math
 
@@ -11,38 +14,54 @@ from aquifer_admin.services.metadata import Metadata, Snapshot
 
 
 async def stuck_retention_findings(peer: Metadata, nodes: Snapshot, kafka: Apache) -> list[Finding]:
-    """Checks the segments of all topics, unless a topic is known to have no time limit that reaches them.
+    """Returns a finding for each topic whose retention is stuck, on broker nodes or Apache Kafka.
+
+    The records are known from remote segment metadata, and from what Apache Kafka's leaders report
+    about their active segments. A topic is skipped if it is known to have no time limit that
+    applies to the segment.
 
     Raises:
         AquiferError: the metadata service failed.
     """
     listed = (await peer.list_future_segments()).partitions
-    rows = [
+    future_segments = [
         (row.topic_id, row.partition, row.start_offset, row.end_offset, row.timestamp_ms)
         for row in listed
     ]
-    logs = {(t.topic_id, log.where.partition): log for t in kafka.topics for log in t.logs}
-    copied = {row[:2] for row in rows}
-    rows += [
+    logs = {
+        (topic.topic_id, log.where.partition): log for topic in kafka.topics for log in topic.logs
+    }
+    with_remote_segment = {row[:2] for row in future_segments}
+    future_segments += [
         (*key, log.offsets.active_offset, log.end_offset, log.offsets.future_timestamp_ms)
         for key, log in logs.items()
-        if log.offsets and log.offsets.future_timestamp_ms and key not in copied
+        if log.offsets and log.offsets.future_timestamp_ms and key not in with_remote_segment
     ]
-    if not rows:
+    if not future_segments:
         return []
     defaults = await read_topic_defaults(peer, nodes)
-    topics = {str(t.topic_id): (t.name, retention_of(t.configs, defaults)) for t in nodes.topics}
-    settings = topics | {t.topic_id: (t.name, t.settings) for t in kafka.topics if not t.is_left}
+    node_settings = {
+        str(topic.topic_id): (topic.name, retention_of(topic.configs, defaults))
+        for topic in nodes.topics
+    }
+    settings = node_settings | {
+        topic.topic_id: (topic.name, topic.settings) for topic in kafka.topics if not topic.is_left
+    }
     stuck: dict[str, list[tuple[int, int, int]]] = {}
-    for topic_id, number, start, end, timestamp_ms in (row for row in rows if row[0] in settings):
-        (name, known), log = settings[topic_id], logs.get((topic_id, number))
+    for topic_id, partition, start, end, timestamp_ms in (
+        row for row in future_segments if row[0] in settings
+    ):
+        (name, retention), log = settings[topic_id], logs.get((topic_id, partition))
         is_local = log and log.offsets and log.offsets.local_log_start_offset < end
-        if known is None or math.isfinite((known.local if is_local else known.total).age_ms):
-            stuck.setdefault(name, []).append((number, start, timestamp_ms))
+        if retention is None or math.isfinite(
+            (retention.local if is_local else retention.total).age_ms
+        ):
+            stuck.setdefault(name, []).append((partition, start, timestamp_ms))
     return [_finding(name, partitions) for name, partitions in stuck.items()]
 
 
 def _finding(name: str, partitions: list[tuple[int, int, int]]) -> Finding:
+    """Returns a topic's finding. Each of `partitions` is (number, offset where stuck, timestamp)."""
     (number, offset, timestamp_ms), *others = partitions
     also = f", and likewise in {counted(len(others), 'other partition')}" if others else ""
     return FindingCode.RETENTION_STUCK.found(

@@ -20,25 +20,28 @@ class TrashSummary:
 
 
 async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
-    """Returns None if the service cannot say; other checks report why.
+    """Summarizes the trash, with a notice about the most pressing thing in it, if any.
 
-    The store's trash is too large to list each time.
+    It counts only deleted topics, because the deleted segments in the store are too many to list
+    each time. Returns None if the metadata service fails; other checks report why.
     """
     try:
         state = await metadata.describe_trash()
         topics = [each for page in await metadata.list_trashed_topics() for each in page.topics]
-        failing = [each for each in await list_requests(metadata) if each.error or each.is_due]
+        stalled_requests = [
+            each for each in await list_requests(metadata) if each.error or each.is_due
+        ]
     except AquiferError:
         return None
-    notice, count, losing = None, len(topics), [each for each in topics if each.missing_offsets]
-    if failing:
-        kind = "A restore" if failing[0].HasField("restore") else "An erasure"
-        cause = failing[0].error or "no storage service is working on it"
-        notice = f"{kind} of the deleted records of {failing[0].topic} has not finished: {cause}."
-    elif losing:
-        missing = counted(sum(each.missing_offsets for each in losing), "record")
+    notice, count, incomplete = None, len(topics), [each for each in topics if each.missing_offsets]
+    if stalled_requests:
+        kind = "A restore" if stalled_requests[0].HasField("restore") else "An erasure"
+        cause = stalled_requests[0].error or "no storage service is working on it"
+        notice = f"{kind} of the deleted records of {stalled_requests[0].topic} has not finished: {cause}."
+    elif incomplete:
+        missing = counted(sum(each.missing_offsets for each in incomplete), "record")
         notice = (
-            f"Deleted topics, such as {losing[0].name}, lack {missing}, as after a full disk gave "
+            f"Deleted topics, such as {incomplete[0].name}, lack {missing}, as after a full disk gave "
             "them up; see `aquifer trash list`."
         )
     elif count:

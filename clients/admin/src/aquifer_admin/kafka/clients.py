@@ -13,7 +13,7 @@ PATIENCE: Final = 3
 IDLE_S: Final = 0.01
 """The clients are polled without blocking, so that an interrupt takes effect at once."""
 
-_OWN: Final = ("transactional.id", "metadata.broker.list", "default.topic.config")
+_RESERVED_PROPERTIES: Final = ("transactional.id", "metadata.broker.list", "default.topic.config")
 
 
 def create_client[T](
@@ -23,17 +23,22 @@ def create_client[T](
     tuning: Mapping[str, str],
     required: Mapping[str, Any],
 ) -> T:
-    """A client whose `defaults` the user's `tuning` overrides.
+    """Creates a librdkafka client with the constructor `kind`, from three layers of properties.
+
+    The user's `tuning` overrides the `defaults`. It may repeat a `required` value, but not change
+    it.
 
     Raises:
-        InvalidConfigurationError: `tuning` is invalid, or sets what the command depends on.
+        InvalidConfigurationError: `tuning` is invalid, or sets a property that the command depends
+            on.
     """
-    agreed = {key for key, value in tuning.items() if required.get(key) == value.lower()}
-    if taken := tuning.keys() & ({*required, *_OWN} - agreed):
+    repeated = {key for key, value in tuning.items() if required.get(key) == value.lower()}
+    if conflicts := tuning.keys() & ({*required, *_RESERVED_PROPERTIES} - repeated):
         raise InvalidConfigurationError(
-            f"the command sets the client property {min(taken)} itself; remove it"
+            f"the command sets the client property {min(conflicts)} itself; remove it"
         )
-    # Even at level 0 librdkafka prints fatal errors, which the command reports; the log queue is never read.
+    # Even at level 0 librdkafka prints fatal errors, which the command reports itself. So unless
+    # the user asks for logs, they go to a queue that is never read.
     quiet = {} if tuning.keys() & {"debug", "log_level"} else {"log_level": 0, "log.queue": True}
     try:
         return kind({**quiet, **defaults, **tuning, **required})
