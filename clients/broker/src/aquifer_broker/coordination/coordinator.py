@@ -64,7 +64,14 @@ class UnifiedCoordinator(GroupCoordinator):
     """Adds consumer and share groups to the classic coordinator, and stores groups of all types.
 
     An assignment is durable before a response reveals it, so members keep their partitions when the
-    coordinator changes. The synchronous methods see a stored group after `load` or inside `writing`.
+    coordinator changes. The synchronous methods see a stored group only after `load` or inside
+    `writing`.
+
+    Each group id has an `Entry` in the cache. Its `group` is the consumer or share group, and is
+    None if the id has a classic group or none. Classic groups are held by the base class, and `get`
+    returns them. `loaded` returns a consumer or share group. A consumer group may also have members
+    that use the classic protocol. A *pattern* is a regex subscription with the topics that it
+    matches.
     """
 
     _is_durable = True
@@ -125,7 +132,7 @@ class UnifiedCoordinator(GroupCoordinator):
     async def load_all(self) -> dict[str, HeartbeatGroup]:
         """Loads all groups that this broker coordinates, and returns the consumer and share groups.
 
-        Sessions run only in loaded groups, so this is also due whenever groups may have moved here.
+        Sessions expire only in loaded groups, so call it whenever groups may have moved here.
         """
         groups = {}
         async for group_id in in_turns(await self.states.group_ids()):
@@ -133,11 +140,13 @@ class UnifiedCoordinator(GroupCoordinator):
                 if group := (await self._cache.load(group_id)).group:
                     groups[group_id] = group
             except GroupRefusedError:
+                # Other brokers' groups are skipped. One of this broker's was dropped while loading.
                 if not self._placement.refusal(group_id):
                     raise UnavailableError("a group is being read again; retry") from None
         return groups
 
     async def flush(self, group_id: str) -> ErrorCode:
+        """Stores a group's unsaved changes, and returns NONE or the error code for its clients."""
         if (entry := self._cache.entries.get(group_id)) is None:
             return ErrorCode.not_coordinator
         try:
@@ -150,6 +159,11 @@ class UnifiedCoordinator(GroupCoordinator):
         return ErrorCode.none
 
     async def usage(self, group_id: str) -> GroupUsage | None:
+        """Describes how a group uses its offsets: whether it is empty, since when, and which topics it reads.
+
+        The topics are None, meaning unknown, while a regex is not resolved. The result is None if
+        there is no group.
+        """
         entry = await self._resolved_entry(group_id)
         if (group := entry.group) is None:
             return await super().usage(group_id)
@@ -172,10 +186,17 @@ class UnifiedCoordinator(GroupCoordinator):
     async def member_heartbeat(
         self, group_id: str, kind: GroupType, request: Heartbeat
     ) -> tuple[int, set[PartitionKey] | None]:
-        """Applies a heartbeat durably; see `HeartbeatGroup.heartbeat`. A refused join creates no group."""
+        """Applies the heartbeat of a consumer or share group's member, and stores the result before returning.
+
+        A join creates the group if necessary, or converts a classic one. A refused join creates no
+        group.
+
+        Returns:
+            The member's epoch, and its assignment, or None if the member already has that.
+        """
         # This reference keeps a new pattern alive until the entry has it.
         pattern = self._patterns.pattern(request.regex) if request.regex else None
-        if request.epoch < JOIN_EPOCH:
+        if request.epoch < JOIN_EPOCH:  # A member that leaves needs no regex resolved.
             entry = await self._entry(group_id)
         else:
             entry = await self._resolved_entry(group_id, pattern)
@@ -193,12 +214,16 @@ class UnifiedCoordinator(GroupCoordinator):
             result = group.heartbeat(request, settings, self._now_ms(), reserve)
             self._install(entry, group)
         finally:
+            # This drops the request's regex again, unless a member has it by now.
             self._observe_matches(entry, group, None)
             await self._cache.save(entry)
         return result
 
     async def reset_shares(self, group_id: str, states: Sequence[ShareState]) -> None:
-        """Sets or deletes start offsets of an empty share group, which is created if necessary."""
+        """Sets or deletes the start offsets of an empty share group.
+
+        A group that does not exist is first created and stored, if there is memory for it.
+        """
         entry, group = await self._found_or_new(
             group_id, await self._entry(group_id), GroupType.SHARE
         )
@@ -212,18 +237,20 @@ class UnifiedCoordinator(GroupCoordinator):
             await self.states.reset_shares(group_id, states, self._placement.coordination(group_id))
 
     async def expire_members(self) -> None:
-        """Removes members that have timed out and makes delayed assignments; run by a supervised loop.
+        """Removes members that have timed out, and computes delayed assignments. A supervised loop runs it.
 
-        It also stores what no request did: classic groups that a timer emptied, or whose write failed.
+        It also stores the changes that no request has stored, as of a classic group that a timer
+        emptied or whose write failed. And it evicts old or surplus cache entries of ids that have
+        no group.
         """
         now_ms, entries = self._now_ms(), tuple(self._cache.entries.values())
-        absent = [
+        without_group = [
             entry
             for entry in entries
             if not (entry.group or self.get(entry.group_id) or entry.lock.locked())
         ]
-        for place, entry in enumerate(reversed(absent)):
-            if place >= _MAX_CACHED_ABSENCES or now_ms - entry.used_ms > _ABSENCE_CACHED_MS:
+        for newer_count, entry in enumerate(reversed(without_group)):
+            if newer_count >= _MAX_CACHED_ABSENCES or now_ms - entry.used_ms > _ABSENCE_CACHED_MS:
                 self._cache.discard(entry)
         due = [entry for entry in entries if self._is_due(entry, now_ms)]
         async for entry in in_turns(due):
@@ -249,6 +276,7 @@ class UnifiedCoordinator(GroupCoordinator):
         return entry.is_dirty or is_busy
 
     async def delete_empty(self, group_id: str) -> None:
+        """Deletes a classic or consumer group that has no members, and does nothing to any other group."""
         entry = await self._entry(group_id)
         if self._is_unused(group_id) or (entry.group and entry.group.kind is GroupType.CONSUMER):
             try:
@@ -264,8 +292,8 @@ class UnifiedCoordinator(GroupCoordinator):
     async def join(self, group_id: str, request: JoinRequest) -> JoinResult:
         """Handles a classic JoinGroup.
 
-        The member joins a consumer group that has members, and replaces an empty one with a classic
-        group.
+        If the id belongs to a consumer group with members, the member joins that group. An empty
+        consumer group is deleted, so that a classic group can take its place.
         """
         try:
             _check_join(request)
@@ -282,6 +310,11 @@ class UnifiedCoordinator(GroupCoordinator):
         return await super().join(group_id, request)
 
     async def sync(self, group_id: str, request: SyncRequest) -> SyncResult:
+        """Handles a classic SyncGroup.
+
+        A classic member of a consumer group gets the assignment that the broker has computed. If it
+        is behind the group's epoch and has nothing to revoke, it must rejoin instead.
+        """
         if code := await self.load(group_id):
             return SyncResult(error=code)
         if (group := self.loaded(group_id)) is None:
@@ -301,6 +334,7 @@ class UnifiedCoordinator(GroupCoordinator):
         )
 
     def heartbeat(self, group_id: str, identity: MemberIdentity, generation_id: int) -> ErrorCode:
+        """Handles a classic Heartbeat, also from a classic member of a consumer group."""
         if (group := self.loaded(group_id)) is None:
             return super().heartbeat(group_id, identity, generation_id)
         try:
@@ -314,7 +348,13 @@ class UnifiedCoordinator(GroupCoordinator):
     def leave(
         self, group_id: str, members: Sequence[MemberIdentity]
     ) -> ErrorCode | list[ErrorCode]:
-        """See `GroupCoordinator.leave`. Administrators remove static members by instance id alone."""
+        """Removes members from a classic or consumer group. Call `flush` before responding.
+
+        Administrators remove static members by instance id alone.
+
+        Returns:
+            A code for each member, or one for all if this broker does not serve the group.
+        """
         group = self.loaded(group_id)
         if group is None or group.kind is GroupType.SHARE:
             return super().leave(group_id, members)
@@ -331,6 +371,7 @@ class UnifiedCoordinator(GroupCoordinator):
         return codes
 
     async def delete(self, group_id: str) -> ErrorCode:
+        """Deletes an empty group of any type with its offsets, and returns NONE or the error code."""
         if code := await self.load(group_id):
             return code
         if self.loaded(group_id) is None:
@@ -342,7 +383,8 @@ class UnifiedCoordinator(GroupCoordinator):
                 await self._cache.delete(entry)
                 await self.delete_offsets(group_id, None, coordination)
                 return ErrorCode.none
-        # Another request has deleted it meanwhile, and the bucket may still lack that.
+        # Another request has deleted the group meanwhile. The base class waits until the bucket
+        # records that deletion.
         return await super().delete(group_id)
 
     async def _delete_group(self, group_id: str) -> None:
@@ -377,18 +419,23 @@ class UnifiedCoordinator(GroupCoordinator):
         return await self._cache.load(group_id)
 
     async def _resolved_entry(self, group_id: str, new: Pattern | None = None) -> Entry:
-        """A group's entry, after its patterns and a new one were matched against the current topics."""
+        """Returns a group's entry, after matching its regexes and the pattern `new` against the current topics."""
         entry = await self._entry(group_id)
-        stored = entry.group.regexes() if entry.group else set()
-        entry.patterns = tuple(map(self._patterns.pattern, stored))
+        members_regexes = entry.group.regexes() if entry.group else set()
+        entry.patterns = tuple(map(self._patterns.pattern, members_regexes))
         patterns = filter(None, (new, *entry.patterns))
         if outdated := [pattern for pattern in patterns if not self._patterns.is_current(pattern)]:
             for pattern in outdated:
-                await self._patterns.resolve(pattern, is_stored=pattern.regex in stored)
+                await self._patterns.resolve(pattern, is_stored=pattern.regex in members_regexes)
+            # The entry may have been dropped during the matching.
             entry = await self._cache.load(group_id)
         return entry
 
     def _observe_matches(self, entry: Entry, group: HeartbeatGroup, new_regex: str | None) -> None:
+        """Tells the group which topics its members' regexes and `new_regex` match, as far as that is resolved.
+
+        The entry keeps their patterns, which would otherwise be forgotten.
+        """
         regexes = filter(None, {*group.regexes(), new_regex})
         entry.patterns = tuple(map(self._patterns.pattern, regexes))
         group.observe_matches(
@@ -402,9 +449,13 @@ class UnifiedCoordinator(GroupCoordinator):
     async def _found_or_new(
         self, group_id: str, entry: Entry, kind: GroupType
     ) -> tuple[Entry, HeartbeatGroup]:
-        """The stored group, or a new one for `_install`. A consumer group continues a classic one."""
+        """Returns the entry and its consumer or share group, or a new group that is not in the entry yet.
+
+        `_install` puts a new group there. A new consumer group takes over the members of a classic
+        group. A share group cannot be created under an id that has a classic group or offsets.
+        """
         if entry.group is None and kind is GroupType.SHARE:
-            # Waits for commits in progress, which would make it a classic group.
+            # The lock waits for commits in progress, which would give the id a classic group.
             async with self.writing(group_id):
                 has_offsets = await self.offsets.has_offsets(group_id)
             entry = await self._cache.load(group_id)
@@ -418,6 +469,7 @@ class UnifiedCoordinator(GroupCoordinator):
         return entry, HeartbeatGroup(kind, self._now_ms())
 
     def _reserve(self, entry: Entry, group: HeartbeatGroup, growth_bytes: int) -> None:
+        """Raises unless there is memory for `group` to grow, and for the group itself if it is new."""
         if entry.group is group:
             self.memory.check(entry.memory_bytes, growth_bytes)
         else:
@@ -425,6 +477,7 @@ class UnifiedCoordinator(GroupCoordinator):
             self.memory.check(0, new_bytes + growth_bytes)
 
     def _install(self, entry: Entry, group: HeartbeatGroup) -> None:
+        """Puts a new group into its entry, and drops the classic group that it replaces, if any."""
         if entry.group is not group:
             entry.group = group
             self.drop(entry.group_id, ErrorCode.rebalance_in_progress)
@@ -432,6 +485,11 @@ class UnifiedCoordinator(GroupCoordinator):
     async def _join_consumer_group(
         self, group_id: str, group: HeartbeatGroup, request: JoinRequest
     ) -> JoinResult:
+        """Handles a classic member's JoinGroup for a consumer group, as the equivalent heartbeat.
+
+        The response's generation is the member's epoch. It names no leader, because the broker
+        assigns.
+        """
         identity = request.identity
         if not self._is_valid_timeout(request.session_timeout_ms):
             return JoinResult(error=ErrorCode.invalid_session_timeout, member_id=identity.member_id)
@@ -441,6 +499,7 @@ class UnifiedCoordinator(GroupCoordinator):
             if not identity.member_id and request.requires_known_member_id:
                 return JoinResult(error=ErrorCode.member_id_required, member_id=member_id)
         elif identity.member_id:
+            # Raises if the static member is unknown or fenced.
             group.member(member_id, identity.group_instance_id)
         epoch, _ = await self.member_heartbeat(group_id, GroupType.CONSUMER, heartbeat)
         return JoinResult(
@@ -462,6 +521,7 @@ class UnifiedCoordinator(GroupCoordinator):
         return is_new and has_protocol and self._is_valid_timeout(request.session_timeout_ms)
 
     def _refresh(self, group_id: str, group: HeartbeatGroup) -> MembershipSettings:
+        """Updates the group's target assignment from the current topics, and returns the group's settings."""
         settings = self.configs.membership(group_id, group.kind)
         group.observe(self._view.topics, self._patterns.version, settings, self._now_ms())
         return settings
@@ -475,6 +535,7 @@ def _not_found(kind: GroupType) -> GroupError:
 
 
 def _check_join(request: JoinRequest) -> None:
+    """Raises `GroupLimitError` if a JoinGroup has too many protocols, or too long a name or metadata."""
     check(MEMBER_PROTOCOLS, len(request.protocols), ErrorCode.invalid_request)
     identity = request.identity
     check_names(identity.member_id, identity.group_instance_id)

@@ -25,9 +25,11 @@ class GroupRefusedError(Exception):
 class GroupPlacement:
     """Assigns groups to brokers by rendezvous hash over the serving brokers that this one knows.
 
-    The view may skip short-lived states: another broker coordinating briefly, or this one losing
-    its lease. Both leave a newer registration, which invalidates the local state of the affected
-    groups. If that registration is removed already, or a withdrawal was skipped, any group may be affected.
+    The view may skip short-lived states, such as another broker coordinating briefly, or this one
+    losing its lease. Either leaves a registration with a newer broker epoch, so the groups that
+    hash to that broker are treated as moved, and their local state is dropped. If that registration
+    is removed already, or the view has skipped a withdrawal (`missed_broker`), all groups are
+    treated as moved.
     """
 
     def __init__(self, *, node_id: int, view: ClusterView) -> None:
@@ -89,8 +91,10 @@ class GroupPlacement:
         return {broker.broker_id: broker for broker in live}
 
     def _brokers_changed(self, change: ClusterChange) -> None:
+        """Tells the listeners which groups may have had another coordinator since the last change of brokers."""
         if not change.brokers_changed:
             return
+        # A broker that has registered since then may have coordinated groups, even if it is dead.
         candidates = self._candidates().keys() | {
             broker.broker_id
             for broker in self._view.brokers.values()

@@ -1,4 +1,8 @@
-"""The coordinator's write-through cache of stored groups."""
+"""The group coordinator's write-through cache of the groups in the metadata service (the *store*).
+
+A stored group has a random *version*, which a write must name in order to replace it. A group in
+memory has a *revision*, which counts its changes.
+"""
 
 import asyncio
 import secrets
@@ -31,7 +35,9 @@ class Entry:
 
     Attributes:
         group: The consumer or share group. It is None for a classic group, which `GroupCoordinator` holds.
+        version: The version in the store; 0 if the group is not stored.
         unconfirmed_version: The version of a write whose outcome is unknown.
+        saved_revision: The revision of `group` that was last stored.
         failed_saves: Counts the failed writes of a classic group.
     """
 
@@ -61,7 +67,8 @@ class GroupCache:
     """Loads groups on first use. After a failure an entry is dropped and read again.
 
     The exception is a classic group whose write failed without being fenced: it stays, since its
-    rebalances and sessions are not in the store. A classic group is in memory only while its entry is.
+    rebalances and sessions are not in the store. An entry holds a consumer or share group itself. A
+    classic group is held by `coordinator`, and is in memory only while its entry is.
 
     Methods raise `GroupRefusedError` if the group has moved, and the store's errors.
     """
@@ -83,8 +90,8 @@ class GroupCache:
         self._memory = coordinator.memory
 
     async def load(self, group_id: str) -> Entry:
-        """The entry of a group that this broker coordinates."""
-        self._placement.coordination(group_id)
+        """Returns the entry of a group that this broker coordinates, and reads it from the store on first use."""
+        self._placement.coordination(group_id)  # Raises unless this broker is the coordinator.
         entry = self.entries.get(group_id) or self.entries.setdefault(group_id, Entry(group_id))
         entry.used_ms = self._now_ms()
         if not entry.ready:
@@ -95,6 +102,7 @@ class GroupCache:
         return entry
 
     async def _read(self, entry: Entry) -> None:
+        """Fills an entry from the store. A classic group is handed to the coordinator instead."""
         entry.version, document = await self._store.get(entry.group_id)
         self._check_cached(entry)
         group = decode(document, self._now_ms()) if document else None
@@ -105,7 +113,11 @@ class GroupCache:
         entry.ready = True
 
     async def save(self, entry: Entry) -> None:
-        """Returns once the current state is durable. Concurrent callers share writes."""
+        """Stores the group's unsaved changes, and returns once they are durable.
+
+        Concurrent callers share writes: a caller writes nothing if an earlier write has covered its
+        changes.
+        """
         group = entry.group
         self._record(entry)
         if group is None:
@@ -116,20 +128,25 @@ class GroupCache:
             return
         if not group.members and group.empty_since_ms is None:
             group.empty_since_ms = self._clock.now_ms()
-        wanted = group.revision
+        needed_revision = group.revision
         async with self._locked(entry):
-            if entry.group is group and entry.saved_revision < wanted:
+            if entry.group is group and entry.saved_revision < needed_revision:
                 revision = group.revision
                 await self._put(entry, encode_group(group))
                 entry.saved_revision = revision
 
     async def _save_classic(self, entry: Entry, group: Group) -> None:
-        failed_saves = entry.failed_saves
+        """Stores a classic group's unsaved record, and tells the coordinator the outcome.
+
+        If another write of the group fails while this call waits for the lock, this call fails
+        without trying.
+        """
+        failed_saves_before = entry.failed_saves
         async with entry.lock:
             self._check_cached(entry)
             if (record := group.unsaved) is None:
                 return
-            if entry.failed_saves != failed_saves:
+            if entry.failed_saves != failed_saves_before:
                 # Otherwise each caller in the queue would add a deadline to the wait of the next.
                 raise GroupRefusedError(ErrorCode.coordinator_not_available)
             try:
@@ -155,7 +172,10 @@ class GroupCache:
 
     @asynccontextmanager
     async def while_empty(self, entry: Entry) -> AsyncIterator[None]:
-        """Keeps members from joining; fails with NON_EMPTY_GROUP if there are any."""
+        """Keeps members from joining during the block; fails with NON_EMPTY_GROUP if there are any.
+
+        While the entry is not `ready`, `load` waits for the lock that this holds.
+        """
         async with self._locked(entry):
             if self.is_empty(entry):
                 entry.ready = False
@@ -187,11 +207,13 @@ class GroupCache:
             self._coordinator.drop(entry.group_id, ErrorCode.not_coordinator)
 
     def _record(self, entry: Entry) -> None:
+        """Records the entry's estimated memory, unless the entry has been dropped."""
         if self.entries.get(entry.group_id) is entry:
             self._memory.record(entry, entry.memory_bytes)
 
     async def _put(self, entry: Entry, document: str) -> None:
-        """Replaces the stored group; an empty document deletes it."""
+        """Replaces the stored group under a new random version. An empty document deletes it (version 0)."""
+        # An earlier write without a response may have taken effect.
         if entry.unconfirmed_version is not None:
             current = await self._store.get(entry.group_id)
             if current.version == entry.unconfirmed_version:
@@ -203,19 +225,20 @@ class GroupCache:
         entry.version, entry.unconfirmed_version = stored.version, None
 
     async def _try_put(self, entry: Entry, stored: StoredGroup) -> bool:
-        """Writes the group once.
+        """Writes the group once, and returns whether that succeeded.
 
-        Returns False if a broker has registered meanwhile. The view then shows that broker, and the
-        write may be retried.
+        The store refuses the write if a broker has registered that this broker's view lacks,
+        because the group may have moved there. This then waits for the view to catch up and returns
+        False, so that the write may be retried. Any other fenced write raises NOT_COORDINATOR.
         """
         self._check_cached(entry)
         coordination = self._placement.coordination(entry.group_id)
         try:
             await self._store.put(entry.group_id, stored, entry.version, coordination)
         except (ConcurrentUpdateError, PreconditionError) as error:
-            wanted = int(error.metadata.get("clusterVersion", 0))
-            if wanted > coordination.cluster_version and await self._view.wait_until(
-                lambda: self._view.version >= wanted, _VIEW_WAIT_S
+            needed_view_version = int(error.metadata.get("clusterVersion", 0))
+            if needed_view_version > coordination.cluster_version and await self._view.wait_until(
+                lambda: self._view.version >= needed_view_version, _VIEW_WAIT_S
             ):
                 return False
             raise GroupRefusedError(ErrorCode.not_coordinator) from error
@@ -226,6 +249,11 @@ class GroupCache:
 
     @asynccontextmanager
     async def _locked(self, entry: Entry) -> AsyncIterator[None]:
+        """Holds the entry's lock, and discards the entry if the block fails.
+
+        It raises NOT_COORDINATOR if a write is fenced, or if the entry was dropped before or during
+        the block.
+        """
         async with entry.lock:
             self._check_cached(entry)
             try:

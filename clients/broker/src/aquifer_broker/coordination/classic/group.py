@@ -2,7 +2,12 @@
 
 Time is passed in as monotonic milliseconds. Delayed responses go through the request's `reply`.
 Call `tick` at `next_deadline_ms`, or at the cheaper `next_tick_ms`.
-A durable group offers a record in `unsaved`, and holds back the responses that depend on it until `saved`.
+
+To store its state, a durable group puts a record into `unsaved`. Its coordinator writes that record
+and calls `saved`. Until then the group holds back the responses that depend on the record.
+
+A *pending* member has been told its id, and has yet to join with it (KIP-394). A member has
+*joined* the current rebalance while its `join_reply` is set.
 """
 
 from collections.abc import Callable
@@ -78,8 +83,9 @@ class Group:
         self.members = GroupMembers()
         self._settings = settings
         self._join_deadline_ms: int | None = None
-        self._initial_remaining_ms: int | None = None
-        self._member_added = False
+        # How much longer the initial delay may be extended; None outside that delay.
+        self._initial_delay_left_ms: int | None = None
+        self._member_added_in_delay = False
         self._sync_deadline_ms: int | None = None
         self._earliest_expiry_ms: int | None = None
         self._assignments_bytes = 0
@@ -87,11 +93,12 @@ class Group:
         self.empty_since_ms = self._clock.now_ms()
         self.unsaved: GroupRecord | None = None
         self._is_durable = is_durable
+        # The callbacks that wait for a record to be stored, oldest first.
         self._after_save: list[tuple[GroupRecord, _AfterSave]] = []
         self._assigned_generation_id = 0
 
     def restore(self, record: GroupRecord, now_ms: int) -> None:
-        """Makes a new group continue a stored one, whatever the limits. Sessions start anew."""
+        """Makes this new group continue a stored one, without checking limits. Sessions start anew."""
         self.generation_id, self.protocol_type = record.generation_id, record.protocol_type
         for stored in record.members:
             member = Member(**_stored_fields(stored), protocol_type=record.protocol_type or "")
@@ -102,12 +109,17 @@ class Group:
             self.state = GroupState.STABLE
             self.protocol_name, self.members.leader_id = record.protocol_name, record.leader_id
         elif record.empty_since_ms is None:
+            # Its members were too large to store, so it counts as empty from now on.
             self.checkpoint(now_ms)
         else:
             self.empty_since_ms = record.empty_since_ms
 
     def checkpoint(self, now_ms: int, then: _AfterSave | None = None) -> None:
-        """Offers the current state as `unsaved`; `then` gets the outcome and the time."""
+        """Puts the current state into `unsaved`, for the coordinator to store.
+
+        `then` is called with the write's error code and the time. A group that is not durable calls
+        it at once.
+        """
         if not self._is_durable:
             if then is not None:
                 then(ErrorCode.none, now_ms)
@@ -124,18 +136,22 @@ class Group:
             self._after_save.append((self.unsaved, then))
 
     def saved(self, record: GroupRecord, error: ErrorCode, now_ms: int) -> None:
-        """Records the outcome of writing `record`.
+        """Takes the outcome of writing `record`, and calls the callbacks that waited for it.
 
-        A failure fails all responses that wait, and leaves `unsaved` for a retry.
+        A failure goes to all waiting callbacks, and leaves `unsaved` for a retry.
         """
-        count = len(self._after_save)
+        released_count = len(self._after_save)
         if error is ErrorCode.none and record is self.unsaved:
             self.unsaved = None
         elif error is ErrorCode.none:
-            # Only the callbacks up to this record's own are released. If it has none, all keep waiting.
-            places = (n for n, (saved, _) in enumerate(self._after_save, 1) if saved is record)
-            count = next(places, 0)
-        done, self._after_save = self._after_save[:count], self._after_save[count:]
+            # A newer record is unsaved, so only the callbacks up to this record's own are released.
+            # If it has none, all keep waiting.
+            positions = (n for n, (saved, _) in enumerate(self._after_save, 1) if saved is record)
+            released_count = next(positions, 0)
+        done, self._after_save = (
+            self._after_save[:released_count],
+            self._after_save[released_count:],
+        )
         for _, then in done:
             then(error, now_ms)
 
@@ -167,7 +183,8 @@ class Group:
         return self.state is GroupState.COMPLETING_REBALANCE and not is_assigned
 
     def join(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
-        error = self._refuse_join(request)
+        """Handles JoinGroup. `reply` is called at once, or when the response is ready."""
+        error = self._join_error(request)
         if error is not ErrorCode.none:
             reply(JoinResult(error=error, member_id=request.identity.member_id))
         elif request.identity.member_id == "":
@@ -175,7 +192,8 @@ class Group:
         else:
             self._join_known(request, now_ms, reply)
 
-    def _refuse_join(self, request: JoinRequest) -> ErrorCode:
+    def _join_error(self, request: JoinRequest) -> ErrorCode:
+        """Returns why a join must be refused, or NONE."""
         settings = self._settings
         member_id = request.identity.member_id
         if not (
@@ -186,12 +204,12 @@ class Group:
             return ErrorCode.invalid_session_timeout
         if self.state is GroupState.DEAD:
             return ErrorCode.coordinator_not_available
-        is_static = self.members.static_id(request.identity.group_instance_id) is not None
-        if member_id not in self.members and not is_static and self._is_full(member_id):
+        is_known_static = self.members.static_id(request.identity.group_instance_id) is not None
+        if member_id not in self.members and not is_known_static and self._is_full(member_id):
             return ErrorCode.group_max_size_reached
-        names = [name for name, _ in request.protocols]
+        protocol_names = [name for name, _ in request.protocols]
         own_id = self.members.static_id(request.identity.group_instance_id) or member_id
-        if not self.members.supports(request.protocol_type, names, excluded_id=own_id):
+        if not self.members.supports(request.protocol_type, protocol_names, excluded_id=own_id):
             return ErrorCode.inconsistent_group_protocol
         return ErrorCode.none
 
@@ -200,14 +218,15 @@ class Group:
         return taken >= self._settings.max_size
 
     def _join_unknown(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
+        """Handles a JoinGroup without a member id, from a new member or a restarted static one."""
         instance_id = request.identity.group_instance_id
-        static_id = self.members.static_id(instance_id)
+        previous_id = self.members.static_id(instance_id)
         if instance_id is None:
             member_id = member_ids.dynamic_id(request.client_id)
         else:
-            member_id = member_ids.static_id(instance_id, self._clock.now_ms(), static_id)
-        if static_id is not None:
-            self._replace_static(self.members[static_id], member_id, request, now_ms, reply)
+            member_id = member_ids.static_id(instance_id, self._clock.now_ms(), previous_id)
+        if previous_id is not None:
+            self._replace_static(self.members[previous_id], member_id, request, now_ms, reply)
         elif instance_id is None and request.requires_known_member_id:
             # A client that never rejoins with its id must not block a rebalance (KIP-394).
             self.members.pending[member_id] = self._expiry(now_ms + request.session_timeout_ms)
@@ -216,6 +235,11 @@ class Group:
             self._add(member_id, request, now_ms, reply)
 
     def _join_known(self, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
+        """Handles a JoinGroup with a member id, from a pending member or one that rejoins.
+
+        A member that rejoins either takes part in a rebalance, or is told the current generation
+        again.
+        """
         member_id = request.identity.member_id
         if member_id in self.members.pending and request.identity.group_instance_id is None:
             self._add(member_id, request, now_ms, reply)
@@ -233,7 +257,7 @@ class Group:
             self._prepare_rebalance(now_ms)
         else:
             self._touch(member, now_ms)
-            reply(self._current_generation(member))
+            reply(self._join_result(member))
 
     def _must_rebalance(self, member: Member, request: JoinRequest) -> bool:
         unchanged = member.protocols == request.protocols
@@ -244,6 +268,7 @@ class Group:
         return True
 
     def _add(self, member_id: str, request: JoinRequest, now_ms: int, reply: JoinReply) -> None:
+        """Adds a new member, whose JoinGroup waits for the rebalance that this starts or extends."""
         member = Member(
             member_id=member_id,
             group_instance_id=request.identity.group_instance_id,
@@ -259,41 +284,49 @@ class Group:
         )
         self.members.add(member)
         self.protocol_type = member.protocol_type
-        self._member_added = True
+        self._member_added_in_delay = True
         self._prepare_rebalance(now_ms)
 
     def _replace_static(
         self, member: Member, member_id: str, request: JoinRequest, now_ms: int, reply: JoinReply
     ) -> None:
-        """Fences the old incarnation of a restarted static member, and keeps its membership (KIP-345)."""
+        """Fences the old incarnation of a restarted static member, and keeps its membership (KIP-345).
+
+        The member gets the new `member_id`. If the group is stable and the member's assignment
+        still fits, no rebalance is needed, and the member is answered once its new id is stored. If
+        that write fails, the previous id is put back.
+        """
         fenced = ErrorCode.fenced_instance_id
         member.answer_join(JoinResult(error=fenced, member_id=member.member_id))
         member.answer_sync(SyncResult(error=fenced))
-        previous_id, subscription = member.member_id, member.metadata(self.protocol_name)
+        previous_id, previous_subscription = member.member_id, member.metadata(self.protocol_name)
         self.members.rename(member, member_id)
         self._update(member, request, reply)
         self._touch(member, now_ms)
-        if self.state is not GroupState.STABLE or not self._keeps_assignment(member, subscription):
+        if self.state is not GroupState.STABLE or not self._keeps_assignment(
+            member, previous_subscription
+        ):
             self._prepare_rebalance(now_ms)
             return
 
-        def answer(error: ErrorCode, now_ms: int) -> None:
+        def answer_when_stored(error: ErrorCode, now_ms: int) -> None:
             if member.join_reply is not reply or self.state is not GroupState.STABLE:
                 return  # A later incarnation or a rebalance has taken over.
             self._touch(member, now_ms)
             if error is ErrorCode.none:
-                member.answer_join(self._returned_static(member, request))
+                member.answer_join(self._restarted_static_result(member, request))
             else:
                 self.members.rename(member, previous_id)
                 self.checkpoint(now_ms)
                 member.answer_join(JoinResult(error=error, member_id=""))
 
-        self.checkpoint(now_ms, answer)
+        self.checkpoint(now_ms, answer_when_stored)
 
     def _keeps_assignment(self, member: Member, subscription: bytes) -> bool:
-        """Whether a restarted static member needs no rebalance.
+        """Whether a restarted static member can keep its assignment, so that no rebalance is needed.
 
-        A restart changes its metadata, so only the protocol and the topics count.
+        `subscription` is its metadata from before the restart. A restart changes that metadata, so
+        only the protocol and the topics are compared.
         """
         name = self.protocol_name
         if self.members.select_protocol(name) != name:
@@ -301,13 +334,14 @@ class Group:
         is_consumer = self.protocol_type == CONSUMER_PROTOCOL
         return not is_consumer or has_same_topics(subscription, member.metadata(name))
 
-    def _returned_static(self, member: Member, request: JoinRequest) -> JoinResult:
-        """The JoinGroup response for a restarted static member, in the same generation.
+    def _restarted_static_result(self, member: Member, request: JoinRequest) -> JoinResult:
+        """Returns the JoinGroup response for a restarted static member, in the same generation.
 
-        A leader skips assignment if it supports that (KIP-814).
+        A leader is told to skip the assignment if it supports that (KIP-814). Otherwise it is not
+        told that it leads.
         """
         is_leader = member.member_id == self.members.leader_id
-        result = self._current_generation(member)
+        result = self._join_result(member)
         if not is_leader:
             return result
         # An old client that saw itself as leader would compute an assignment that is never applied.
@@ -325,8 +359,12 @@ class Group:
         member.join_reply = reply
 
     def sync(self, request: SyncRequest, now_ms: int, reply: SyncReply) -> None:
-        """Handles SyncGroup. The leader's request carries all assignments."""
-        error = self._refuse_sync(request)
+        """Handles SyncGroup. The leader's request carries all assignments.
+
+        A stable group answers at once. Otherwise `reply` waits until the leader's assignments are
+        stored.
+        """
+        error = self._sync_error(request)
         if error is not ErrorCode.none:
             reply(SyncResult(error=error))
             return
@@ -336,12 +374,13 @@ class Group:
         if self.state is GroupState.STABLE:
             reply(self._assignment_of(member))
             return
+        # This request supersedes an earlier one of the member that is still waiting.
         member.answer_sync(SyncResult(error=ErrorCode.rebalance_in_progress))
         member.sync_reply = reply
         if member.member_id == self.members.leader_id and self._awaits_assignments:
             self._apply_assignments(request.assignments, now_ms)
 
-    def _refuse_sync(self, request: SyncRequest) -> ErrorCode:
+    def _sync_error(self, request: SyncRequest) -> ErrorCode:
         error = self._check_member(request.identity, request.generation_id)
         if error is not ErrorCode.none:
             return error
@@ -372,6 +411,11 @@ class Group:
         self.checkpoint(now_ms, partial(self._reveal_assignments, self.generation_id))
 
     def _reveal_assignments(self, generation_id: int, error: ErrorCode, now_ms: int) -> None:
+        """Answers the waiting SyncGroup requests once the write of a generation's assignments has ended.
+
+        After a success the group is stable, and after a failure it rebalances. Nothing happens if
+        the group has moved on meanwhile.
+        """
         if (self.state, self.generation_id) != (GroupState.COMPLETING_REBALANCE, generation_id):
             return
         if error is not ErrorCode.none:
@@ -404,7 +448,10 @@ class Group:
         return ErrorCode.none
 
     def leave(self, identity: MemberIdentity, now_ms: int) -> ErrorCode:
-        """Removes a member; a static one may be named by its instance id alone (KIP-345)."""
+        """Removes a member or a pending member, and returns NONE or the error.
+
+        A static member may be named by its instance id alone (KIP-345).
+        """
         if self.state is GroupState.DEAD:
             return ErrorCode.coordinator_not_available
         if identity.member_id in self.members.pending:
@@ -423,7 +470,7 @@ class Group:
         return error
 
     def check_commit(self, identity: MemberIdentity, generation_id: int, now_ms: int) -> ErrorCode:
-        """Whether offsets may be committed; also renews the member's session."""
+        """Returns NONE if the member may commit offsets, and then renews its session; otherwise the error."""
         is_member = bool(identity.member_id) or identity.group_instance_id is not None
         if generation_id < 0 and not is_member and self.state is GroupState.EMPTY:
             # A consumer that assigns partitions itself.
@@ -449,11 +496,17 @@ class Group:
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
     def _expiry(self, deadline_ms: int) -> int:
+        """Notes a member's deadline for `next_tick_ms`, and returns it unchanged."""
         if self._earliest_expiry_ms is None or deadline_ms < self._earliest_expiry_ms:
             self._earliest_expiry_ms = deadline_ms
         return deadline_ms
 
     def _prepare_rebalance(self, now_ms: int) -> None:
+        """Starts a rebalance unless one is under way, and ends its join phase if all members have joined.
+
+        A group that was empty waits for the initial delay, and any other for the longest rebalance
+        timeout.
+        """
         if self.state is GroupState.PREPARING_REBALANCE:
             self._complete_join_if_all_here(now_ms)
             return
@@ -464,13 +517,13 @@ class Group:
         self._sync_deadline_ms = None
         if self.state is GroupState.EMPTY:
             delay_ms = self._settings.initial_rebalance_delay_ms
-            self._initial_remaining_ms = max(
+            self._initial_delay_left_ms = max(
                 self.members.longest_rebalance_timeout_ms - delay_ms, 0
             )
-            self._member_added = False
+            self._member_added_in_delay = False
             self._join_deadline_ms = now_ms + delay_ms
         else:
-            self._initial_remaining_ms = None
+            self._initial_delay_left_ms = None
             self._join_deadline_ms = now_ms + self.members.longest_rebalance_timeout_ms
         self.state = GroupState.PREPARING_REBALANCE
         self._complete_join_if_all_here(now_ms)
@@ -480,20 +533,27 @@ class Group:
 
         A new group still waits out its initial delay, since more are likely to join.
         """
-        if self._initial_remaining_ms is None and self.members.all_joined:
+        if self._initial_delay_left_ms is None and self.members.all_joined:
             self._complete_join(now_ms)
 
     def _on_join_timeout(self, now_ms: int) -> None:
-        if self._initial_remaining_ms and self._member_added:
-            delay_ms = min(self._settings.initial_rebalance_delay_ms, self._initial_remaining_ms)
-            self._initial_remaining_ms -= delay_ms
-            self._member_added = False
+        """Extends the initial delay if a member was added during it and time is left; otherwise
+        ends the join phase.
+        """
+        if self._initial_delay_left_ms and self._member_added_in_delay:
+            delay_ms = min(self._settings.initial_rebalance_delay_ms, self._initial_delay_left_ms)
+            self._initial_delay_left_ms -= delay_ms
+            self._member_added_in_delay = False
             self._join_deadline_ms = now_ms + delay_ms
         else:
             self._complete_join(now_ms)
 
     def _complete_join(self, now_ms: int) -> None:
-        """Ends the join phase, and removes dynamic members that have not joined."""
+        """Ends the join phase, starts the next generation, and answers the waiting JoinGroup requests.
+
+        Dynamic members that have not joined are removed. If only static members that have not
+        joined are left, nobody can lead, so the join phase is extended instead.
+        """
         for member in self.members:
             if member.join_reply is None and member.group_instance_id is None:
                 self.members.remove(member)
@@ -501,7 +561,7 @@ class Group:
             self._join_deadline_ms = now_ms + self.members.longest_rebalance_timeout_ms
             return
         self._join_deadline_ms = None
-        self._initial_remaining_ms = None
+        self._initial_delay_left_ms = None
         self.generation_id += 1
         self._assignments_bytes = sum(len(member.assignment) for member in self.members)
         if not len(self.members):
@@ -516,20 +576,21 @@ class Group:
             member.is_new = False
             member.must_sync = True
             self._touch(member, now_ms)
-            member.answer_join(self._current_generation(member))
+            member.answer_join(self._join_result(member))
 
     def _become_empty(self) -> None:
         self.state = GroupState.EMPTY
         self.protocol_name = None
         self.members.leader_id = None
-        self._join_deadline_ms = self._sync_deadline_ms = self._initial_remaining_ms = None
+        self._join_deadline_ms = self._sync_deadline_ms = self._initial_delay_left_ms = None
 
     def _answer_waiting_sync(self, member: Member, error: ErrorCode, now_ms: int) -> None:
         if member.sync_reply is not None:
             self._touch(member, now_ms)
             member.answer_sync(SyncResult(error=error))
 
-    def _current_generation(self, member: Member) -> JoinResult:
+    def _join_result(self, member: Member) -> JoinResult:
+        """Returns a member's JoinGroup response for the current generation. Only the leader's lists the members."""
         leader_id = self.members.leader_id or ""
         members: list[JoinedMember] = []
         if member.member_id == leader_id:
@@ -562,7 +623,7 @@ class Group:
             self._prepare_rebalance(now_ms)
 
     def tick(self, now_ms: int) -> None:
-        """Handles expired deadlines."""
+        """Handles the deadlines that have passed: of pending members, sessions, and the join and sync phases."""
         for member_id, deadline_ms in tuple(self.members.pending.items()):
             if deadline_ms <= now_ms:
                 del self.members.pending[member_id]
@@ -587,7 +648,7 @@ class Group:
             self._prepare_rebalance(now_ms)
 
     def kill(self, error: ErrorCode) -> None:
-        """Marks the group dead, because it was deleted or moved to another coordinator."""
+        """Marks the group dead, because it was deleted or has moved, and fails the waiting requests with `error`."""
         self.state = GroupState.DEAD
         for member in self.members:
             member.answer_join(

@@ -25,7 +25,10 @@ def member_bytes(joined: Member | JoinRequest) -> int:
 
 
 class GroupMembers:
-    """Membership of one group, without time and states."""
+    """The members of one group, without its timers and state.
+
+    A member has *joined* the current rebalance while its `join_reply` is set.
+    """
 
     def __init__(self) -> None:
         self._members: dict[str, Member] = {}
@@ -34,8 +37,8 @@ class GroupMembers:
         """Member ids given out that have not joined yet, with their deadline in ms."""
         self.leader_id: str | None = None
         self._members_bytes = 0
-        self._supporters: Counter[str] = Counter()
-        self._awaited: list[str] = []
+        self._supporters_by_protocol: Counter[str] = Counter()
+        self._last_missing_ids: list[str] = []
 
     @property
     def size_bytes(self) -> int:
@@ -64,7 +67,8 @@ class GroupMembers:
         if identity.group_instance_id is not None and known_id is None:
             return ErrorCode.unknown_member_id
         if known_id is not None and known_id != identity.member_id:
-            # Fencing is fatal to a client, and a later id was only lost with an earlier coordinator.
+            # Fencing is fatal to a client. If its id is later than the known one, it was not
+            # replaced: an earlier coordinator issued that id and lost it, so the client may rejoin.
             is_lost = is_later(identity.member_id, known_id)
             return ErrorCode.unknown_member_id if is_lost else ErrorCode.fenced_instance_id
         if identity.member_id not in self._members:
@@ -101,10 +105,11 @@ class GroupMembers:
         self._count(member, 1)
 
     def _count(self, member: Member, sign: int) -> None:
+        """Adds a member to the totals of memory and protocol support (`sign` 1), or subtracts it (-1)."""
         self._members_bytes += sign * member_bytes(member)
         for name in _names(member):
-            if supporters := self._supporters.pop(name, 0) + sign:
-                self._supporters[name] = supporters
+            if supporters := self._supporters_by_protocol.pop(name, 0) + sign:
+                self._supporters_by_protocol[name] = supporters
 
     def rename(self, member: Member, member_id: str) -> None:
         """Gives a returning static member its new id. A leader stays the leader."""
@@ -123,13 +128,13 @@ class GroupMembers:
         if self.pending:
             return False
         # The members that were missing last time are enough to say no, without a scan for each join.
-        while self._awaited:
-            member = self._members.get(self._awaited[-1])
+        while self._last_missing_ids:
+            member = self._members.get(self._last_missing_ids[-1])
             if member is not None and member.join_reply is None:
                 return False
-            self._awaited.pop()
-        self._awaited = [member.member_id for member in self if member.join_reply is None]
-        return not self._awaited
+            self._last_missing_ids.pop()
+        self._last_missing_ids = [member.member_id for member in self if member.join_reply is None]
+        return not self._last_missing_ids
 
     def elect_joined_leader(self) -> bool:
         """Elects a joined member if the leader has not joined. Returns False if no member has joined."""
@@ -145,25 +150,28 @@ class GroupMembers:
     def supports(
         self, protocol_type: str, names: Iterable[str], excluded_id: str | None = None
     ) -> bool:
-        """Whether these protocols are compatible with all members, excluding one."""
+        """Whether every member except `excluded_id` has `protocol_type`, and all of them support one of `names`."""
         names = set(names)
         if not protocol_type or not names:
             return False
-        other = next(
+        any_other = next(
             (member for member in self._members.values() if member.member_id != excluded_id), None
         )
-        if other is None:
+        if any_other is None:
             return True
         excluded = self._members.get(excluded_id or "")
-        own = _names(excluded) if excluded else set()
-        others = len(self) - (excluded is not None)
-        return other.protocol_type == protocol_type and any(
-            self._supporters[name] - (name in own) == others for name in names
+        excluded_protocols = _names(excluded) if excluded else set()
+        other_count = len(self) - (excluded is not None)
+        return any_other.protocol_type == protocol_type and any(
+            self._supporters_by_protocol[name] - (name in excluded_protocols) == other_count
+            for name in names
         )
 
     def select_protocol(self, current: str | None = None) -> str | None:
         """The protocol that most members prefer among those that all support; `current` wins a tie."""
-        common = {name for name, count in self._supporters.items() if count == len(self)}
+        common = {
+            name for name, count in self._supporters_by_protocol.items() if count == len(self)
+        }
         votes: Counter[str] = Counter()
         for member in self:
             votes.update([next(name for name, _ in member.protocols if name in common)])

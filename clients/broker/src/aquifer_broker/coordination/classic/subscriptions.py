@@ -18,10 +18,10 @@ def topics_of(subscriptions: Iterable[bytes]) -> frozenset[str] | None:
     topics: set[str] = set()
     for metadata in subscriptions:
         try:
-            # Later versions only add fields at the end.
-            _, size = read_int16(metadata, 0)
-            _check_subscription(memoryview(metadata), size)
-            subscription, _ = _read_subscription(metadata, size)
+            # The version is skipped, because later versions only add fields at the end.
+            _, version_bytes = read_int16(metadata, 0)
+            _check_subscription(memoryview(metadata), version_bytes)
+            subscription, _ = _read_subscription(metadata, version_bytes)
         except SerialError, ValueError, IndexError, struct.error, ArrayTooLongError:
             return None
         topics.update(subscription.topics)

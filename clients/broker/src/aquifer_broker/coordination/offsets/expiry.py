@@ -15,23 +15,33 @@ def plan_expiry(
     expiry_time_ms: int,
     now_ms: int,
 ) -> OffsetExpiry:
-    """Selects the topics that no member may be reading; the store checks each offset's age again.
+    """Selects the topics among `due` whose offsets may expire, because no member may be reading them.
 
-    An empty group also keeps its offsets until it has been empty for the retention time, because
-    consumers of a quiet topic do not commit. An offset's own retention overrides that.
+    The store checks each offset's age again. An empty group also keeps its offsets until it has
+    been empty for the retention time, because consumers of a quiet topic do not commit. An offset's
+    own retention overrides that.
+
+    Args:
+        usage: None if there is no group. If its `topics` are unknown (None), nothing expires.
+        due: The group's old offsets, by topic.
+        retention_ms: The default retention.
+        expiry_time_ms: The time against which ages are measured.
+        now_ms: This broker's own time.
     """
     subscribed = frozenset() if usage is None else usage.topics
     empty_since_ms = usage.empty_since_ms if usage and usage.is_empty else None
-    was_in_use = empty_since_ms is not None and expiry_time_ms - empty_since_ms < retention_ms
+    emptied_recently = empty_since_ms is not None and expiry_time_ms - empty_since_ms < retention_ms
     return OffsetExpiry(
         topics=tuple(
             offsets.topic
             for offsets in due
             if subscribed is not None
             and offsets.topic not in subscribed
-            and (offsets.by_own_retention or (offsets.by_default_retention and not was_in_use))
+            and (
+                offsets.by_own_retention or (offsets.by_default_retention and not emptied_recently)
+            )
         ),
         expiry_time_ms=expiry_time_ms,
-        retention_ms=None if was_in_use else retention_ms,
+        retention_ms=None if emptied_recently else retention_ms,
         now_ms=now_ms,
     )
