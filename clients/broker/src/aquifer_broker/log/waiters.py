@@ -15,6 +15,8 @@ class LogWaiters:
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
         """Adds a callback and returns an idempotent unsubscribe function."""
+        # The list gives this subscription a unique key. `unsubscribe` keeps the list alive, so no
+        # later subscription gets the same id while that function can still be called.
         key = id(entry := [callback])
         self._callbacks[key] = callback
 

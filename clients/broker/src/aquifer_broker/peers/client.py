@@ -49,6 +49,12 @@ class Peer(Protocol):
 
 
 class _Connection(asyncio.BufferedProtocol):
+    """One socket to another broker, which matches responses to requests in the order sent.
+
+    Attributes:
+        login_due_s: The monotonic time from which it must log in before the next request.
+    """
+
     def __init__(self, max_response_bytes: int) -> None:
         self.is_closed = False
         self.login_due_s = -math.inf
@@ -69,6 +75,7 @@ class _Connection(asyncio.BufferedProtocol):
         return self._decoder.buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
+        """Completes the oldest request for each whole response. Any mismatch aborts the connection."""
         try:
             frames = self._decoder.advance(nbytes)
         except FrameTooLargeError:
@@ -77,6 +84,7 @@ class _Connection(asyncio.BufferedProtocol):
             )
             return
         for frame in frames:
+            # A response begins with the correlation id of its request.
             if not self._in_flight or self._in_flight[0][0] != int.from_bytes(frame[:4], "big"):
                 self.abort("a response has an unexpected correlation id")
                 return
@@ -87,6 +95,7 @@ class _Connection(asyncio.BufferedProtocol):
     def send(
         self, correlation_id: int, buffers: Sequence[bytes | bytearray | memoryview]
     ) -> asyncio.Future[memoryview]:
+        """Writes a request, and returns a future for its response frame."""
         if self.is_closed or self._transport.is_closing():
             raise ConnectionError("the connection was closed")
         response: asyncio.Future[memoryview] = asyncio.get_running_loop().create_future()
@@ -108,7 +117,7 @@ class _Connection(asyncio.BufferedProtocol):
 
 
 class _Lane:
-    """Implements `Peer`."""
+    """Implements `Peer`: the connection to one broker for one purpose, opened on demand."""
 
     def __init__(self, client: PeerClient, broker_id: int) -> None:
         self._client = client
@@ -126,16 +135,20 @@ class _Lane:
             return decode_response(api_key, version, await self._exchange(correlation_id, buffers))
 
     async def call(self, kind: RequestKind, payload: bytes) -> memoryview:
+        """Sends one of Aquifer's own requests with the trace context, and returns the response's payload.
+
+        An error code in the response raises `UnavailableError`.
+        """
         correlation_id = self._next_id()
         with _span(kind.name):
             carrier: dict[str, str] = {}
             propagate.inject(carrier)
-            client_id, parent = (
+            client_id, traceparent = (
                 self._client.client_id.encode(),
                 carrier.get("traceparent", "").encode(),
             )
-            header = REQUEST_HEADER.pack(kind, 0, correlation_id, len(client_id), len(parent))
-            request = b"".join((header, client_id, parent, payload))
+            header = REQUEST_HEADER.pack(kind, 0, correlation_id, len(client_id), len(traceparent))
+            request = b"".join((header, client_id, traceparent, payload))
             frame = await self._exchange(correlation_id, (len(request).to_bytes(4, "big"), request))
             _, error = RESPONSE_HEADER.unpack_from(frame)
             if error:
@@ -149,6 +162,11 @@ class _Lane:
     async def _exchange(
         self, correlation_id: int, buffers: Sequence[bytes | bytearray | memoryview]
     ) -> memoryview:
+        """Sends a request and returns its response frame, after connecting and logging in if necessary.
+
+        The client's `asked_s` notes since when the broker has owed a response. A timeout closes the
+        connection. Timeouts and socket errors raise `UnavailableError`.
+        """
         self._client.asked_s.setdefault(self._broker_id, time.monotonic())
         try:
             async with asyncio.timeout(self._client.timeout_s), self._slots:
@@ -169,6 +187,8 @@ class _Lane:
             raise self._unavailable(str(error)) from error
 
     async def _log_in(self, connection: _Connection) -> None:
+        """Authenticates a connection, and sets when it must do so again. A failure closes it."""
+
         async def request(api_key: ApiKey, version: int, values: Mapping[str, Any]) -> Any:
             # The usual client id is a secret, and the other side is not authenticated yet.
             buffers = encode_request(api_key, version, 0, "aquifer-broker", values)
@@ -179,6 +199,7 @@ class _Lane:
         except BaseException:
             connection.abort("authentication did not complete")
             raise
+        # Log in again after half of the session's lifetime. A lifetime of 0 means no expiry.
         connection.login_due_s = time.monotonic() + (lifetime_ms / 1000 / 2 or math.inf)
 
     def _next_id(self) -> int:
@@ -218,7 +239,10 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
         self.log_in = log_in
         self._tls = tls
         self.asked_s: dict[int, float] = {}
-        """By broker, the time of the first request since its last response. `watch_brokers` takes the old ones."""
+        """For each broker, the time of the first request since its last response.
+
+        `watch_brokers` removes the entries that are overdue.
+        """
         self._lanes: dict[tuple[int, str], _Lane] = {}
         self._registrations = self._current_registrations()
         view.on_change(self._drop_stale_connections)
@@ -267,9 +291,10 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
         }
 
     def _drop_stale_connections(self, change: ClusterChange) -> None:
-        """Disconnects from brokers whose registration changed.
+        """Disconnects from brokers whose registration changed, and forgets brokers that have left.
 
-        A vanished machine closes no socket, and its successor must not wait for the deadline.
+        A machine that vanishes closes no socket, so requests to its successor would otherwise wait
+        for the timeout on the dead connection.
         """
         if change.brokers_changed:
             before, self._registrations = self._registrations, self._current_registrations()

@@ -36,12 +36,16 @@ class PeerDispatcher:
         return len(frame) >= REQUEST_HEADER.size and frame[0] == FIRST_KIND >> 8
 
     async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply]:
-        """Handles a request.
+        """Checks that a request comes from a registered broker, and returns its handler's reply.
+
+        An unknown kind or header version is answered with UNSUPPORTED_VERSION.
 
         Raises:
-            MalformedRequestError: The sender is not a registered broker, or the request is too large.
+            MalformedRequestError: The sender is not a registered broker, or the request is too
+                large.
         """
         kind, version, correlation_id, id_bytes, trace_bytes = REQUEST_HEADER.unpack_from(frame)
+        # The client id, the traceparent and the payload follow the header.
         rest = frame[REQUEST_HEADER.size :]
         sender = await self._identity.awaited_sender(
             client, str(rest[:id_bytes], "ascii", "replace")

@@ -14,7 +14,7 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.protocol.client import Client
 
-_NEWS_S: Final = 2.0
+_REGISTRATION_WAIT_S: Final = 2.0
 
 
 class PeerIdentity:
@@ -41,19 +41,24 @@ class PeerIdentity:
         return broker_id if broker_id is not None and self._is_authorized(client) else None
 
     async def awaited_sender(self, client: Client, client_id: str) -> int | None:
-        """Does the same after a short wait for the view, because a new broker's first request can
-        overtake its registration.
+        """Returns the id of the registered broker that sent a request, or None.
+
+        A new broker's first request can arrive before the cluster view has its registration. If the
+        sender may be such a broker, this waits briefly for the view.
         """
         if (sender := self.sender(client, client_id)) is not None:
             return sender
         if self._may_be_broker(client, client_id) and self._is_authorized(client):
-            await self._view.wait_until(lambda: self._registered(client_id) is not None, _NEWS_S)
+            await self._view.wait_until(
+                lambda: self._registered(client_id) is not None, _REGISTRATION_WAIT_S
+            )
         return self.sender(client, client_id)
 
     def _may_be_broker(self, client: Client, client_id: str | None) -> bool:
         return client.listener in self._listeners and (client_id or "").startswith("broker-")
 
     def _registered(self, client_id: str | None) -> int | None:
+        """Returns the id of the registered broker that has this client id, or None."""
         given = (client_id or "").encode()
         for broker in self._view.brokers.values():
             if broker.incarnation and hmac.compare_digest(given, _client_id(broker).encode()):

@@ -1,4 +1,9 @@
-"""Finds the brokers that this one cannot reach. Of two that keep their leases and miss each other, one withdraws."""
+"""Finds the brokers that this one cannot reach.
+
+A broker *misses* another if its attempts to connect get no answer at all. It announces the brokers
+that it misses in its registration. If two brokers keep their leases and miss each other, one of
+them *withdraws*, so that others take over its work.
+"""
 
 import asyncio
 import time
@@ -25,7 +30,11 @@ _HOLD_S: Final = 10.0
 
 
 def must_yield(own: BrokerInfo, others: Collection[BrokerInfo]) -> bool:
-    """Whether a broker is cut off from a serving one that misses fewer brokers, or as many and has a lower id."""
+    """Whether the broker `own` must withdraw.
+
+    It must if it and a serving broker miss each other, and that broker misses fewer brokers, or as
+    many and has a lower id.
+    """
 
     def rank(broker: BrokerInfo) -> tuple[int, int]:
         return len(broker.feature_values(MISSED_BROKER)), broker.broker_id
@@ -41,19 +50,28 @@ def _misses(one: BrokerInfo, other: BrokerInfo) -> bool:
 def watch_brokers(
     node_id: int, view: ClusterView, client: PeerClient, lease: BrokerLease, peers: Peers
 ) -> SupervisedLoop:
-    """Returns a loop that dials all brokers while one is silent or misses this one, and announces
-    those that are silent.
+    """Returns a loop that finds and announces the brokers that this one misses.
+
+    The loop probes all brokers while one is missed, one misses this broker, or one with an overdue
+    request does not answer a probe. A broker stays missed for `_HOLD_S` after its last failed
+    probe. On every change of the view, this broker also withdraws or returns as `must_yield`
+    decides.
     """
     missed_until_s: dict[int, float] = {}
 
     async def silent(brokers: Iterable[BrokerInfo], wait_s: float) -> list[BrokerInfo]:
-        known = [(broker, at) for broker in brokers if (at := client.endpoint_of(broker))]
-        found = await asyncio.gather(*(leads_nowhere(at.host, at.port, wait_s) for _, at in known))
-        return [broker for broker, _ in compress(known, found)]
+        with_endpoints = [
+            (broker, endpoint) for broker in brokers if (endpoint := client.endpoint_of(broker))
+        ]
+        is_silent = await asyncio.gather(
+            *(leads_nowhere(endpoint.host, endpoint.port, wait_s) for _, endpoint in with_endpoints)
+        )
+        return [broker for broker, _ in compress(with_endpoints, is_silent)]
 
     async def review() -> None:
         own, others = view.brokers.get(node_id), view.live_brokers(but=node_id)
         now_s, asked_s = time.monotonic(), client.asked_s
+        # Take out the brokers that have owed a response for `_OVERDUE_S`.
         client.asked_s = {key: at_s for key, at_s in asked_s.items() if now_s - at_s < _OVERDUE_S}
         overdue = map(view.brokers.get, asked_s.keys() - client.asked_s.keys())
         is_missed = own is not None and any(_misses(other, own) for other in others)

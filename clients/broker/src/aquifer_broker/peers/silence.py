@@ -14,16 +14,18 @@ def is_silence(error: BaseException) -> bool:
 
 
 async def leads_nowhere(host: str, port: int, wait_s: float) -> bool:
-    """Whether a name is unknown or its address silent.
+    """Whether a host name is unknown, or an attempt to connect gets no answer within `wait_s`.
 
-    A proxy, or the kernel of a busy process, accepts or refuses the connection.
+    A refused connection counts as an answer. A proxy, or the kernel of a busy process, accepts or
+    refuses the connection.
     """
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(wait_s) as limit:
             _, writer = await asyncio.open_connection(host, port)
     except (OSError, UnicodeError) as error:
-        # A time-out that is noticed late may be due to this process.
+        # A timeout that is noticed more than an eighth of `wait_s` late does not count, because
+        # this process may have been stalled itself.
         return is_silence(error) and loop.time() - (limit.when() or 0) < wait_s / 8
     writer.close()
     return False

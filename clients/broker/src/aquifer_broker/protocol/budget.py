@@ -41,17 +41,21 @@ class ResponseBudget:
         self.used_bytes -= size_bytes
 
     def claim(self, sender: Hashable, size_bytes: int) -> None:
-        """Charges a sender for held bytes that are not records. A sender's first claim may exceed its share.
+        """Charges a sender for held response bytes that are not records.
+
+        A sender's share is a quarter of the budget. Its first claim may exceed that share, and a
+        claim may exceed the whole budget if there is no other.
 
         Raises:
-            InvalidRequestError: the sender's claims exceed its share, or those of all senders the budget.
+            InvalidRequestError: The sender's claims would exceed its share, or all claims together
+                the budget.
         """
         if self._claimed_bytes:
-            total = replace(UNREAD_RESPONSE_BYTES, most=self._limit_bytes)
-            total.check(self._claimed_bytes + size_bytes)
+            total_bound = replace(UNREAD_RESPONSE_BYTES, most=self._limit_bytes)
+            total_bound.check(self._claimed_bytes + size_bytes)
         if own_bytes := self._claims[sender]:
-            share = replace(UNREAD_RESPONSE_BYTES, most=self._limit_bytes // _SENDER_SHARES)
-            share.check(own_bytes + size_bytes)
+            share_bound = replace(UNREAD_RESPONSE_BYTES, most=self._limit_bytes // _SENDER_SHARES)
+            share_bound.check(own_bytes + size_bytes)
         self._claims[sender] += size_bytes
         self._claimed_bytes += size_bytes
 

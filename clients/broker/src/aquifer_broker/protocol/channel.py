@@ -71,7 +71,16 @@ class Server(Protocol):
 
 
 class KafkaChannel(asyncio.BufferedProtocol):
-    """A connection after its TLS handshake, if any. Implements `Occupant`."""
+    """A client's connection after its TLS handshake, if any. Implements `Occupant`.
+
+    Requests start one at a time, and responses are sent in the same order. A handler may return a
+    `Deferred` response, which lets the next request of the same API start. Responses that cannot be
+    sent yet are *pending*, and a limit on their total *weight* bounds the requests in flight.
+
+    The *request budget* is the memory for incoming requests, which all connections share. A client
+    is *muted* while it is over a quota. `_arrived` wakes the worker for a new request or a change
+    of state, and `_drained` is set while the transport accepts more writes.
+    """
 
     def __init__(self, server: Server, slot: Slot, max_pending_weight: int) -> None:
         self.last_active_s = 0.0
@@ -130,8 +139,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
         )
 
     def holds_up_others_since(self, oldest_s: float) -> bool:
-        """Whether the connection holds request budget, and has neither sent nor read enough since
-        `oldest_s` to release it.
+        """Whether the connection holds request budget, and its client has stalled since `oldest_s`.
+
+        Either the client does not send the rest of a request, or it does not read its responses
+        while a large request of it is in progress.
         """
         return self._state.is_stalled_since(oldest_s) or (
             not self._drained.is_set() and self._has_large_request_since(oldest_s)
@@ -147,6 +158,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
         return is_large and self._request_started_s < oldest_s
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Sets up the client, and starts the worker unless the connection has lost its slot already."""
         # uvloop's transports do not derive from asyncio's.
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_WATER_BYTES)
@@ -163,7 +175,11 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._identify()
 
     def _identify(self) -> None:
-        """Limits a connection in size and time until it has a principal."""
+        """Lets the server identify the client, for example by its TLS certificate.
+
+        A client that has no principal then must log in within a deadline, and may send only small
+        requests until it has.
+        """
         server, tls = self._server, self._tls
         server.identify(self._client, tls.getpeercert(binary_form=True) if tls else None)
         if self._client.principal is None:
@@ -199,16 +215,17 @@ class KafkaChannel(asyncio.BufferedProtocol):
         return self._state.buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
+        """Takes in received bytes, wakes the worker for a whole request, and pauses reading if needed."""
         self._touch()
         if self._login_deadline is not None and not self._slot.has_sent:
             self._server.admission.heard_from(self._slot)
         try:
-            complete = self._state.received(nbytes)
+            has_new_request = self._state.received(nbytes)
         except FrameTooLargeError as error:
             logger.warning("request_refused", client=self._client.host, error=str(error))
             self.abort()
             return
-        if complete:
+        if has_new_request:
             self._arrived.set()
         if not self._state.wants_bytes and not self._paused:
             self._paused = True
@@ -230,8 +247,9 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._transport.abort()
 
     async def serve(self) -> None:
-        """Starts requests in order, including those that arrived before the client left, and
-        responds in the same order.
+        """Serves the connection's requests in order until it ends, and then closes it.
+
+        Requests that arrived before the client left are still served.
         """
         try:
             await self._serve_requests()
@@ -244,6 +262,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
             self._tls = None
 
     async def _serve_requests(self) -> None:
+        """Answers requests until the client has left, the broker drains it, or a request fails.
+
+        It also ends after a failed login, and after `_MOST_DROPPED` dropped requests in a row.
+        """
         client = self._client
         try:
             while not (
@@ -252,7 +274,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
                 frame = self._state.next_frame()
                 if frame is not None:
                     answering = self._answer(frame)
-                    # The frame's memory must be free by the time its budget is.
+                    # Drop this reference, so that the frame's memory is free by the time that
+                    # `_answer` releases its request budget.
                     del frame
                     await answering
                     self._requests += 1
@@ -270,9 +293,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
             logger.exception("request_failed", client=client.host)
 
     def _read_left_over(self) -> bool:
-        """Reads on from the TLS layer of a closed connection, and returns whether it had anything.
+        """Reads what the TLS layer of a closed connection still holds. Returns whether there was any.
 
-        The event loop reads up to 512 KiB ahead, and delivers no more of that once the socket has ended.
+        The event loop reads up to 512 KiB ahead, and stops delivering those bytes once the socket
+        has closed.
         """
         if self._tls is None or not self._transport.is_closing():
             return False
@@ -286,6 +310,12 @@ class KafkaChannel(asyncio.BufferedProtocol):
         return bool(received)
 
     async def _answer(self, frame: memoryview) -> None:
+        """Handles one request, and sends its response or adds it to the pending ones.
+
+        The request first waits for earlier responses as far as ordering requires, and for the end
+        of any muting. Before the login, requests are limited in number and pass through the
+        server's `login_gate`.
+        """
         self._dispatching = True
         self._request_bytes, self._request_started_s = len(frame), time.monotonic()
         client, api = self._client, bytes(frame[:2])
@@ -299,8 +329,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
                 await self._wait_for_pending(
                     self._max_pending_weight - 1 if api == self._pending_api else 0
                 )
-            # A deferred response has muted the client. If it has the request budget's turn, others
-            # must not wait for that meanwhile.
+            # An earlier deferred response may have muted the client. A request that has the turn
+            # to exceed the request budget does not wait here, because other connections need it.
             if client.muted_until_s and not self._state.has_turn:
                 await self._wait_until_unmuted()
             reply = await self._server.dispatch(frame, client)
@@ -319,7 +349,8 @@ class KafkaChannel(asyncio.BufferedProtocol):
                 self._pending_weight += _weight(reply)
                 self._pending_api = api
             del reply
-            # Before `done`, so that what a muted client sends counts as read ahead.
+            # This wait comes before `done`, so that what a muted client sends meanwhile counts as
+            # read ahead, and may use only the spare part of the request budget.
             if client.muted_until_s:
                 await self._wait_until_unmuted()
         finally:
@@ -334,10 +365,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._client.long_polls_ended = self._client.gone or self._is_draining
 
     async def _wait_until_unmuted(self) -> None:
-        """Holds back a client that is over its quota, whether or not it honours the throttle time (KIP-219).
+        """Waits until a client's throttle time is over, whether or not the client honours it (KIP-219).
 
-        The requests of a client that has left are served at once: they are in memory already, and with
-        acks=0 it will not send them again.
+        The wait ends early if the connection is draining or the client has left. The requests of
+        such a client are in memory already, and with acks=0 it will not send them again.
         """
         client = self._client
         while (left_s := client.muted_until_s - time.monotonic()) > 0:
@@ -359,10 +390,12 @@ class KafkaChannel(asyncio.BufferedProtocol):
             await self._pending_sent.wait()
 
     async def _send_pending(self) -> None:
+        """Completes and sends the pending responses in order. A failure closes the connection."""
         while self._pending:
             reply = self._pending[0]
             try:
                 ready = reply if isinstance(reply, Reply) else await reply.complete()
+                # `sent` is a callback for after the write, so such a reply cannot be gathered.
                 await (self._send(ready) if ready.sent else self._gather(ready))
             except Exception:
                 logger.exception("request_failed", client=self._client.host)
@@ -374,7 +407,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
         self._flush()
 
     async def _gather(self, reply: Reply) -> None:
-        """Queues a response, so that those that become ready together, as after a commit, share a system call."""
+        """Buffers a response until the event loop's next iteration, or until much is buffered.
+
+        Responses that become ready together, as after a commit, then share one system call.
+        """
         if not self._gathered:
             asyncio.get_running_loop().call_soon(self._flush)
         self._gathered += reply.buffers
@@ -384,22 +420,29 @@ class KafkaChannel(asyncio.BufferedProtocol):
         await self._drained.wait()
 
     @property
-    def _is_heard(self) -> bool:
-        """Whether responses are sent. A failed write would discard the requests that are still in the socket."""
+    def _may_send(self) -> bool:
+        """Whether responses are written, which they are not once the client has hung up.
+
+        A failed write would discard the requests that are still in the socket.
+        """
         return not self._client.gone and self._client.hung_up_s is None
 
     def _flush(self) -> None:
         buffers, self._gathered, self._gathered_bytes = self._gathered, [], 0
-        if buffers and self._is_heard and not self._transport.is_closing():
+        if buffers and self._may_send and not self._transport.is_closing():
             self._transport.writelines(buffers)
 
     async def _send(self, reply: Reply) -> None:
+        """Writes a response after any gathered ones, and waits until the transport accepts more.
+
+        The reply's `sent` callback runs even if the response could not be written.
+        """
         if self._gathered:
             self._flush()
         try:
             if sum(map(len, reply.buffers)) > _LARGE_REPLY_BYTES:
                 await self._send_in_slices(reply)
-            elif self._is_heard:
+            elif self._may_send:
                 self._transport.writelines(reply.buffers)
                 await self._drained.wait()
         finally:
@@ -407,9 +450,10 @@ class KafkaChannel(asyncio.BufferedProtocol):
                 reply.sent()
 
     async def _send_in_slices(self, reply: Reply) -> None:
+        """Writes a large response slice by slice, taking turns with the other connections."""
         for piece in slices_of(reply.buffers, _SLICE_BYTES):
             await self._server.turns.next()
-            if not self._is_heard:
+            if not self._may_send:
                 return
             self._transport.writelines(piece)
             await self._drained.wait()
@@ -425,7 +469,7 @@ class KafkaChannel(asyncio.BufferedProtocol):
 
     def _resume_reading(self) -> None:
         if self._paused and not self._client.gone and not self._transport.is_closing():
-            # The delay was the broker's.
+            # The broker caused the pause, so it must not count as idle time of the client.
             self._touch()
             self._paused = False
             self._transport.resume_reading()

@@ -98,13 +98,19 @@ def _request_readers(
 
 
 def decode(frame: memoryview, quick_elements: int | None = None) -> Request:
-    """Reads a frame (without its size). Record bytes are copied out, so the frame may be released afterwards.
+    """Decodes a request frame, which comes without its size prefix.
+
+    Record bytes are copied out, so the frame may be released afterwards.
+
+    Args:
+        quick_elements: The most elements to decode on the event loop, or None for no such limit.
 
     Raises:
-        UnsupportedVersionError: answered for ApiVersions, otherwise the connection is closed as Kafka does.
-        RequestTooLargeError: nothing was decoded.
-        MalformedRequestError: the connection is closed.
-        LongRequestError: the request has more than `quick_elements`; nothing was decoded.
+        UnsupportedVersionError: The version is unknown. ApiVersions is still answered; for any
+            other API the connection is closed, as in Kafka.
+        RequestTooLargeError: The request exceeds a limit; nothing was decoded.
+        MalformedRequestError: The bytes are invalid, and the connection is closed.
+        LongRequestError: The request has more than `quick_elements`; nothing was decoded.
     """
     try:
         return _decode(frame, quick_elements)
@@ -121,6 +127,11 @@ def decode(frame: memoryview, quick_elements: int | None = None) -> Request:
 
 
 def _decode(frame: memoryview, quick_elements: int | None) -> Request:
+    """Decodes a request, after checking its API version and its size limits.
+
+    Before any object is built, a *walk* over the frame counts its elements and its bytes. Above
+    `quick_elements`, but within the API's limit, the result is `LongRequestError`.
+    """
     api_number, size = read_int16(frame, 0)
     version, _ = read_int16(frame, size)
     try:
@@ -198,14 +209,19 @@ def join_array(api_key: ApiKey, version: int, elements: Sequence[bytes]) -> writ
 def _frame(
     schema: Any, header: Mapping[str, Any], body: Mapping[str, Any], bound: Bound | None = None
 ) -> list[bytes | bytearray | memoryview]:
+    """Encodes a header and a body as the buffers of one frame, with its size prefix.
+
+    Raises:
+        InvalidRequestError: The frame is larger than `bound` allows.
+    """
     out = writer.Output(bound)
-    first = out.tail
+    first_buffer = out.tail
     writer.message_writer(schema.__header_schema__)(out, header)
     writer.message_writer(schema)(out, body)
     size_bytes = sum(map(len, out.buffers))
     if bound is not None:
         bound.check(size_bytes)
-    first[:0] = size_bytes.to_bytes(4, "big")
+    first_buffer[:0] = size_bytes.to_bytes(4, "big")
     return [buffer for buffer in out.buffers if len(buffer)]
 
 

@@ -14,11 +14,16 @@ _PROGRESS_STEPS: Final = 16
 
 
 class ConnectionState:
-    """Frames received and not answered yet, in order.
+    """The request frames that a connection has received and not answered yet, in order.
 
-    The requests of a connection start one at a time, which keeps appends in order; a short queue
-    lets the socket be read while a request is processed. Every frame counts in the shared
-    `RequestBudget` from when it leaves the decoder's chunk until it was answered or deferred.
+    The requests of a connection start one at a time, which keeps appends in order. A short queue
+    lets the socket be read while a request is processed.
+
+    Small frames arrive in the decoder's fixed *chunk*. A frame that outgrows the chunk gets its own
+    buffer, and a `Claim` on the shared `RequestBudget` for the bytes received so far. Every frame
+    counts in that budget from when it leaves the chunk until it has been answered or deferred. A
+    claim that has a *turn* may complete regardless of the budget, so that incomplete requests
+    cannot deadlock.
 
     Attributes:
         sender: Connections with the same value share one place in the queues of the budget.
@@ -51,11 +56,12 @@ class ConnectionState:
         self._resume = resume
         self._queue: deque[memoryview] = deque()
         self._queued_bytes = 0
-        self._taken_bytes = 0
+        self._taken_bytes = 0  # The budget that complete frames hold.
         self._is_serving = self._is_closed = False
         self._may_read = True
         self._claim: Claim | None = None
         self._turn_holder: Claim | None = None
+        # How much of the incomplete frame must have arrived to count as progress again.
         self._progress_bytes = 0
         self._progress_s = 0.0
 
@@ -70,7 +76,7 @@ class ConnectionState:
 
     @property
     def has_turn(self) -> bool:
-        """Whether the request in progress must end before the next one may exceed the budget."""
+        """Whether a complete request of this connection still has a turn to exceed the budget."""
         return self._turn_holder is not None
 
     @property
@@ -95,10 +101,10 @@ class ConnectionState:
         return buffer[: claim.read_limit(is_ahead=self._is_ahead)]
 
     def received(self, size_bytes: int) -> bool:
-        """Consumes bytes written to `buffer()`; True when a request became complete.
+        """Consumes `size_bytes` that were written to `buffer()`. Returns whether a request is complete.
 
         Raises:
-            FrameTooLargeError: the connection must be closed.
+            FrameTooLargeError: The connection must be closed.
         """
         if self._is_closed:  # TLS may still deliver bytes while it shuts down
             return False
@@ -109,7 +115,7 @@ class ConnectionState:
             self._queued_bytes += len(frame)
             self._taken_bytes += len(frame)
             if claim is None:
-                # It is in memory already, so it counts even beyond the budget.
+                # This small frame is in memory already, so it counts even beyond the budget.
                 self._budget.memory.used += len(frame)
             else:
                 self._complete(claim)
@@ -118,7 +124,7 @@ class ConnectionState:
         return bool(frames)
 
     def next_frame(self) -> memoryview | None:
-        """The oldest request, which the caller answers and then passes to `done`."""
+        """Returns the oldest request, or None. The caller answers it, and calls `release` and `done`."""
         if not self._queue:
             return None
         frame = self._queue.popleft()
@@ -127,7 +133,7 @@ class ConnectionState:
         return frame
 
     def release(self, frame_bytes: int) -> None:
-        """Releases the budget of the request in progress before it is `done`."""
+        """Returns the budget of the request in progress, and passes on its turn if it has one."""
         self._taken_bytes -= frame_bytes
         self._budget.release(frame_bytes)
         if self._turn_holder is not None:
@@ -135,7 +141,7 @@ class ConnectionState:
             self._turn_holder = None
 
     def done(self) -> None:
-        """Ends the request in progress, whose budget `release` has returned."""
+        """Ends the request in progress, and resumes reading if possible. Call `release` first."""
         self._is_serving = False
         if self._claim is not None:
             self._progress_s = time.monotonic()
@@ -165,6 +171,10 @@ class ConnectionState:
         return self._is_serving or bool(self._queue)
 
     def _continue_frame(self) -> None:
+        """Charges the received part of an incomplete frame to its claim, which is created if necessary.
+
+        It also notes progress, and asks the budget whether more may be read.
+        """
         claim, received_bytes = self._claim, self._decoder.overflow_bytes
         if claim is None:
             size_bytes = self._decoder.partial_frame_bytes
