@@ -1,4 +1,8 @@
-"""The command's view of a Kafka cluster: a `Router` whose answers are the command's values, errors and remedies."""
+"""Sends the command's requests to a Kafka cluster, and turns error codes into errors with remedies.
+
+A call about several topics, partitions or groups returns `Results`: a dict with a value or an
+`AquiferError` for each key.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
@@ -72,7 +76,12 @@ class Topic:
 
 
 class KafkaCluster(Router):
-    """The brokers behind one listener. Get it from `connect`."""
+    """A connection to the brokers behind one listener. Get it from `connect`.
+
+    Args:
+        seeds: the addresses to try first.
+        hint: the remedy in the error for a topic that does not exist.
+    """
 
     def __init__(
         self,
@@ -102,8 +111,11 @@ class KafkaCluster(Router):
     async def topic(self, name: str) -> Topic:
         """Describes one topic, and retries while it is unavailable.
 
+        A topic that is not found is looked up once more after a pause, because it may just have
+        been created.
+
         Raises:
-            RemoteResourceNotFoundError: it does not exist.
+            RemoteResourceNotFoundError: the topic does not exist.
         """
         found = await self.retrying([name], self.topics)
         if isinstance(found[name], RemoteResourceNotFoundError):
@@ -117,9 +129,10 @@ class KafkaCluster(Router):
         return {config.name: config.value for config in result.configs if config.value}
 
     async def broker_configs(self, broker_ids: Collection[int]) -> Results[int, dict[str, str]]:
-        """Reads the effective configs of the live brokers among these.
+        """Returns the effective configs, or an error, of each live broker among `broker_ids`.
 
-        The value of a key that Kafka does not know is empty.
+        Configs without a value are left out. A key whose value Kafka hides, as it does for any key
+        that it does not know, has the empty string.
         """
 
         async def ask(broker_id: int) -> dict[str, str] | AquiferError:
@@ -141,9 +154,11 @@ class KafkaCluster(Router):
     async def offsets(
         self, partitions: Collection[PartitionKey], timestamp_ms: int, *, committed: bool = False
     ) -> Results[PartitionKey, int]:
-        """Lists the `EARLIEST` or `LATEST` offsets, or the first at or after a time, which is -1 if there is none.
+        """Returns each partition's offset for `timestamp_ms`, or its error.
 
         Args:
+            timestamp_ms: `EARLIEST`, `LATEST`, or a time. For a time, the result is the first
+                offset at or after it, or -1 if there is none.
             committed: the log ends at the last stable offset instead of the high watermark.
         """
         listed = await self.listed_offsets(partitions, timestamp_ms, committed=committed)
@@ -155,12 +170,16 @@ class KafkaCluster(Router):
     async def listed_offsets(
         self, partitions: Collection[PartitionKey], timestamp_ms: int, *, committed: bool = False
     ) -> Results[PartitionKey, ListedOffset]:
-        """Lists offsets like `offsets`, together with their timestamps."""
+        """Sends ListOffsets to the leaders, and returns each partition's offset and timestamp, or error.
+
+        `timestamp_ms` is `EARLIEST`, `LATEST` or a time. With `committed`, the log ends at the last
+        stable offset.
+        """
 
         async def ask(
-            leader: Address, led: list[PartitionKey]
+            leader: Address, leader_partitions: list[PartitionKey]
         ) -> Results[PartitionKey, ListedOffset]:
-            wanted = [KafkaPartition(*key) for key in sorted(led)]
+            wanted = [KafkaPartition(*key) for key in sorted(leader_partitions)]
             rows = await reads.list_offsets(
                 partial(self.ask, leader), wanted, timestamp_ms, committed=committed
             )
@@ -172,12 +191,15 @@ class KafkaCluster(Router):
         return await self.at_leaders(partitions, ask)
 
     async def epoch_ends(self, epochs: Mapping[PartitionKey, int]) -> Results[PartitionKey, int]:
-        """The offset at which each leader epoch, or the last one before it, ends in the leader's
-        log; -1 if that is unknown.
+        """Returns the offset at which each partition's given leader epoch ends in the leader's log.
+
+        If the log lacks that epoch, it is the end of the last epoch before it. It is -1 if unknown.
         """
 
-        async def ask(leader: Address, led: list[PartitionKey]) -> Results[PartitionKey, int]:
-            wanted = {KafkaPartition(*key): epochs[key] for key in sorted(led)}
+        async def ask(
+            leader: Address, leader_partitions: list[PartitionKey]
+        ) -> Results[PartitionKey, int]:
+            wanted = {KafkaPartition(*key): epochs[key] for key in sorted(leader_partitions)}
             rows = await reads.epoch_ends(partial(self.ask, leader), wanted)
             return dict(
                 _outcome(partition, row.error_code, int(row.end_offset))
@@ -199,6 +221,7 @@ class KafkaCluster(Router):
         return await self.routed(groups, self._coordinators, ask)
 
     async def _leaders(self, partitions: list[PartitionKey]) -> Results[PartitionKey, Address]:
+        """Returns the address of each partition's leader, or the error that prevents finding it."""
         topics = await self.topics(name for name, _ in partitions)
 
         def leader(name: str, number: int) -> Address | AquiferError:
@@ -211,6 +234,7 @@ class KafkaCluster(Router):
         return {key: leader(*key) for key in partitions}
 
     async def _coordinators(self, groups: list[str]) -> Results[str, Address]:
+        """Returns the address of each group's coordinator, or the error that prevents finding it."""
         response = await self.ask_any("find_coordinator", coordinator_keys=tuple(groups))
         return {
             answer.key: (
@@ -222,6 +246,7 @@ class KafkaCluster(Router):
         }
 
     def _topic(self, described: Any) -> Topic | AquiferError:
+        """Converts a topic of a Metadata response, or returns the error for its error code."""
         subject = f"topic {shortened(described.name)!r}"
         if described.error_code in _NO_TOPIC:
             return RemoteResourceNotFoundError(
@@ -239,13 +264,16 @@ class KafkaCluster(Router):
 async def connect(
     session: Session, settings: ClientSettings, snapshot: Snapshot | None = None
 ) -> AsyncIterator[KafkaCluster]:
-    """Connects to the bootstrap brokers, or to the first listener of the broker nodes that can be reached.
+    """Yields a connection to the bootstrap brokers in `settings`, or else to the broker nodes.
+
+    The broker nodes' addresses come from the metadata service. Their listeners are tried in turn,
+    and the first that can be reached is used.
 
     Args:
-        snapshot: a recent one of the broker nodes, to save reading it again.
+        snapshot: recent metadata of the broker nodes, to save reading it again.
 
     Raises:
-        AquiferError: no broker answers, or one of another cluster does.
+        AquiferError: no broker answers, or a broker of another cluster does.
     """
     from aquifer_client.kafka.wire import Connections  # noqa: PLC0415
 
@@ -263,7 +291,7 @@ async def connect(
         try:
             cluster = KafkaCluster(connections, seeds, options.timeout_s, hint)
             try:
-                await cluster.topics(())
+                await cluster.topics(())  # loads the brokers and the cluster id
             except UnreachableError as error:
                 unreachable.append(error)
                 continue
@@ -309,15 +337,21 @@ async def _snapshot(session: Session) -> Snapshot:
 
 
 def _listeners(snapshot: Snapshot) -> dict[str, list[Address]]:
-    """The addresses of live brokers by listener.
+    """Returns the addresses of the live broker nodes by listener name, in the order to try them.
 
-    The one that brokers use among themselves comes last, as do brokers that differ.
+    A listener that brokers also use among themselves comes last. Within a listener, brokers that
+    say that they differ from the others come last.
+
+    Raises:
+        UnavailableError: no broker node is running.
     """
     found: dict[str, list[Address]] = {}
     internal = set()
     live = (broker for broker in snapshot.brokers if broker.alive)
     for broker in sorted(live, key=lambda broker: bool(broker.differences)):
-        endpoints = {end.listener: (end.host, end.port) for end in broker.endpoints}
+        endpoints = {
+            endpoint.listener: (endpoint.host, endpoint.port) for endpoint in broker.endpoints
+        }
         inter_broker = endpoints.pop(INTER_BROKER_ENDPOINT, None)
         for listener, address in endpoints.items():
             found.setdefault(listener, []).append(address)

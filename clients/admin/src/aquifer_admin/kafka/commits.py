@@ -1,4 +1,4 @@
-"""Keeps the place of a reader in a group that it does not join."""
+"""Commits the position of `aquifer consume` to a consumer group, without joining the group."""
 
 import time
 from collections.abc import Mapping
@@ -34,7 +34,10 @@ class Commits:
         return self._group is not None
 
     async def note(self, positions: Mapping[int, int]) -> None:
-        """Commits now and then. An outage postpones the commit."""
+        """Records the next offset of each partition, and commits if the last commit is old enough.
+
+        If the brokers are unavailable, the offsets are kept for the next commit.
+        """
         self._pending |= positions
         if time.monotonic() - self._committed_at > _COMMIT_S:
             with suppress(UnavailableError):
@@ -50,7 +53,11 @@ class Commits:
 
 
 async def idle_group(cluster: KafkaCluster, group_id: str) -> Group:
-    """The group, or a new one. Raises `InvalidRequestError` for a share group or one with members."""
+    """Returns a group without members to commit offsets to, or an empty one if it does not exist.
+
+    Raises:
+        InvalidRequestError: it is a share group, or has members.
+    """
     group = (await read_groups(cluster, [group_id]))[group_id]
     if isinstance(group, RemoteResourceNotFoundError):
         return new_group(group_id)

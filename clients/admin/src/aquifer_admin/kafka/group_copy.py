@@ -1,4 +1,8 @@
-"""Copies a group's offsets from a read replica to its source, where the same offsets mean the same records."""
+"""Copies a group's offsets from a read replica to its source cluster.
+
+The same offsets mean the same records in both. The `origin` of the offsets is the read replica, and
+their `target` is the replica's source.
+"""
 
 from dataclasses import dataclass
 
@@ -49,24 +53,30 @@ async def plan_copy(
     topics: list[str] | None,
     rewind: bool,
 ) -> GroupCopy:
-    """Plans the copy of a group's offsets, and changes nothing.
+    """Plans the copy of a group's offsets from `origin` to `target`, and changes nothing.
+
+    By default, the plan covers the topics in which the group has offsets. `rewind` allows moving an
+    offset back at the target.
 
     Raises:
-        InvalidRequestError: the group would skip or repeat records, or the topics are not the same ones.
+        InvalidRequestError: the group has members or is a share group, it would skip or repeat
+            records, or the clusters' topics are not the same ones.
     """
     if origin.cluster_id == target.cluster_id:
         raise InvalidRequestError(
             "--to leads to the cluster that the offsets are read from; give --bootstrap of the "
             "replica, and --to of its source"
         )
-    group = _idle(whole(await read_groups(origin, [group_id]))[group_id], "the replica")
-    there = (await read_groups(target, [group_id]))[group_id]
-    if isinstance(there, RemoteResourceNotFoundError):
-        there = new_group(group_id)
-    if isinstance(there, AquiferError):
-        raise there
-    _idle(there, "the source")
-    if not (names := set(topics or by_topic(group.offsets))):
+    origin_group = _require_idle(
+        whole(await read_groups(origin, [group_id]))[group_id], "the replica"
+    )
+    target_group = (await read_groups(target, [group_id]))[group_id]
+    if isinstance(target_group, RemoteResourceNotFoundError):
+        target_group = new_group(group_id)
+    if isinstance(target_group, AquiferError):
+        raise target_group
+    _require_idle(target_group, "the source")
+    if not (names := set(topics or by_topic(origin_group.offsets))):
         raise InvalidRequestError(f"{group_subject(group_id)} has no offsets; add --topic")
     keys = await _same_partitions(origin, target, names)
     # The ends are read last, so that they are not below what the group has read.
@@ -76,23 +86,25 @@ async def plan_copy(
         CopiedOffset(
             topic=key[0],
             partition=key[1],
-            offset=there.offsets.get(key),
-            new_offset=group.offsets.get(key, starts[key]),
+            offset=target_group.offsets.get(key),
+            new_offset=origin_group.offsets.get(key, starts[key]),
             log_start_offset=starts[key],
             log_end_offset=ends[key],
-            is_committed=key in group.offsets,
+            is_committed=key in origin_group.offsets,
         )
         for key in keys
     ]
-    details = {key: detail for key, detail in group.details.items() if key in ends}
-    epochs = {key: own.leader_epoch for key, own in details.items() if own.leader_epoch >= 0}
-    kept = whole(await target.epoch_ends(epochs))
+    details = {key: detail for key, detail in origin_group.details.items() if key in ends}
+    epochs = {
+        key: commit.leader_epoch for key, commit in details.items() if commit.leader_epoch >= 0
+    }
+    epoch_ends = whole(await target.epoch_ends(epochs))
     for change in plan:
-        _check(change, kept.get((change.topic, change.partition), -1), rewind=rewind)
-    return GroupCopy(origin=group, target=there, offsets=plan)
+        _check(change, epoch_ends.get((change.topic, change.partition), -1), rewind=rewind)
+    return GroupCopy(origin=origin_group, target=target_group, offsets=plan)
 
 
-def _idle(group: Group, where: str) -> Group:
+def _require_idle(group: Group, where: str) -> Group:
     subject = f"{group_subject(group.group_id)} at {where}"
     if group.kind == SHARE:
         raise InvalidRequestError(f"{subject} is a share group; only consumer groups can be copied")
@@ -104,18 +116,25 @@ def _idle(group: Group, where: str) -> Group:
 async def _same_partitions(
     origin: KafkaCluster, target: KafkaCluster, names: set[str]
 ) -> list[PartitionKey]:
-    here = whole(await origin.retrying(names, origin.topics))
-    there = whole(await target.retrying(names, target.topics))
+    """Returns the target's partitions of the topics `names`, which must have the same ids in both clusters."""
+    origin_topics = whole(await origin.retrying(names, origin.topics))
+    target_topics = whole(await target.retrying(names, target.topics))
     for name in sorted(names):
-        if here[name].topic_id != there[name].topic_id:
+        if origin_topics[name].topic_id != target_topics[name].topic_id:
             raise InvalidRequestError(
                 f"topic {name!r} has another id at --to, so its offsets mean other records;"
                 " name the replica's source, or leave the topic out with --topic"
             )
-    return sorted(key for topic in there.values() for key in topic.partitions())
+    return sorted(key for topic in target_topics.values() for key in topic.partitions())
 
 
 def _check(change: CopiedOffset, epoch_end: int, *, rewind: bool) -> None:
+    """Raises `InvalidRequestError` if the new offset would make the group skip or repeat records.
+
+    `epoch_end` is where the leader epoch of the group's commit ends in the source's log, or -1 if
+    that is unknown. An offset beyond it means that the group has read records that the source has
+    since truncated. `rewind` allows repeating records.
+    """
     where, new = f"{change.topic}-{change.partition}", change.new_offset
     choose = "choose its offsets with `aquifer groups reset GROUP` at the source"
     if new < change.log_start_offset:

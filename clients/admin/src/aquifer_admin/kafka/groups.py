@@ -1,4 +1,9 @@
-"""Classic, consumer and share groups with their members, offsets and lag, as the brokers report them."""
+"""Reads classic, consumer and share groups from the brokers, with their members, offsets and lag.
+
+A call about several groups returns `Results`: a dict with a value or an `AquiferError` for each
+group id. A request for one type of group answers with a code in `_OTHER_TYPE` for a group of
+another type.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -113,13 +118,14 @@ def no_such_group(group_id: str) -> RemoteResourceNotFoundError:
 
 
 async def list_group_ids(cluster: KafkaCluster) -> list[str]:
-    """The groups of all brokers, in order."""
+    """Returns the ids of the groups on all brokers, sorted."""
 
     async def ask(broker: Address) -> list[str]:
         return list(await _listing(cluster, broker))
 
     async def attempt(_: list[None]) -> Results[None, list[list[str]]]:
-        # Groups move when a broker leaves, so a retry asks every broker again.
+        # Groups move when a broker leaves, so each attempt refreshes the list of brokers and asks
+        # them all. To `retrying`, the whole listing is therefore one item, with the key None.
         await cluster.topics(())
         return {None: await in_parallel(map(ask, cluster.brokers.values()))}
 
@@ -137,30 +143,33 @@ async def read_groups(
     """
     results: Results[str, Group] = {}
     ids = list(dict.fromkeys(group_ids))
-    for at in range(0, len(ids), _GROUPS_AT_ONCE):
-        some = ids[at : at + _GROUPS_AT_ONCE]
-        results |= await cluster.at_coordinators(some, partial(_read, cluster))
+    for start in range(0, len(ids), _GROUPS_AT_ONCE):
+        batch = ids[start : start + _GROUPS_AT_ONCE]
+        results |= await cluster.at_coordinators(batch, partial(_read, cluster))
         if advance:
-            advance(len(some))
+            advance(len(batch))
     return results
 
 
 async def read_offsets(cluster: KafkaCluster, group_ids: Sequence[str]) -> Results[str, Group]:
-    """Reads only the offsets of groups, which takes no right to the topics of their members.
+    """Reads only the offsets of groups, which needs no permission on the topics of their members.
 
-    A group that does not exist has none.
+    A group without committed offsets is tried as a share group. One that does not exist is returned
+    as an empty group.
     """
 
     async def ask(coordinator: Address, ids: list[str]) -> Results[str, Group]:
-        found: Results[str, Group] = {key: new_group(key) for key in ids}
+        found: Results[str, Group] = {group_id: new_group(group_id) for group_id in ids}
         for request, is_share in _OFFSET_REQUESTS:
-            wanted = [
-                {"group_id": key, "topics": None} for key in ids if found[key] == new_group(key)
+            still_empty = [
+                {"group_id": group_id, "topics": None}
+                for group_id in ids
+                if found[group_id] == new_group(group_id)
             ]
-            if not wanted:
+            if not still_empty:
                 break
             try:
-                response = await cluster.ask(coordinator, request, groups=wanted)
+                response = await cluster.ask(coordinator, request, groups=still_empty)
             except UnsupportedError:
                 if is_share:
                     break
@@ -173,8 +182,8 @@ async def read_offsets(cluster: KafkaCluster, group_ids: Sequence[str]) -> Resul
         return found
 
     results: Results[str, Group] = {}
-    for at in range(0, len(group_ids), _GROUPS_AT_ONCE):
-        results |= await cluster.at_coordinators(group_ids[at : at + _GROUPS_AT_ONCE], ask)
+    for start in range(0, len(group_ids), _GROUPS_AT_ONCE):
+        results |= await cluster.at_coordinators(group_ids[start : start + _GROUPS_AT_ONCE], ask)
     return results
 
 
@@ -197,9 +206,10 @@ async def measure_lag(
     *,
     only: Collection[PartitionKey] | None = None,
 ) -> dict[str, list[PartitionLag]]:
-    """Measures the lag of each group, in one topic or in all, and `only` in some partitions.
+    """Returns each group's lag in the partitions where it has an offset or a member, by group id.
 
-    A partition without a leader has an error and no lag.
+    `topic` and `only` restrict the partitions. A partition without a leader has an error and no
+    lag.
     """
     keys = {key for group in groups for key in group.partitions if topic in (None, key[0])}
     if only is not None:
@@ -244,7 +254,7 @@ async def write_offsets(
     """Sets offsets of a group without members, and creates the group if necessary. Idempotent.
 
     Raises:
-        AquiferError: an offset was refused; the message says if others were not.
+        AquiferError: an offset was refused. The message says how many others were set, if any.
     """
     is_share = group.kind == SHARE
 
@@ -268,18 +278,19 @@ async def _commit(
     *,
     details: Mapping[PartitionKey, CommitDetails],
 ) -> list[Any]:
+    """Sends OffsetCommit from outside the group, and returns each partition's error code."""
     topics = [
         {
             "name": name,
             "partitions": [
                 {
-                    "partition_index": n,
-                    "committed_offset": offsets[name, n],
+                    "partition_index": number,
+                    "committed_offset": offsets[name, number],
                     "committed_leader_epoch": epoch,
-                    "committed_metadata": text,
+                    "committed_metadata": commit_metadata,
                 }
-                for n in numbers
-                for epoch, text in (details.get((name, n), CommitDetails()),)
+                for number in numbers
+                for epoch, commit_metadata in (details.get((name, number), CommitDetails()),)
             ],
         }
         for name, numbers in by_topic(offsets).items()
@@ -293,6 +304,7 @@ async def _commit(
 async def _alter_start_offsets(
     cluster: KafkaCluster, coordinator: Address, group_id: str, offsets: Mapping[PartitionKey, int]
 ) -> list[Any]:
+    """Sets a share group's start offsets, and returns each partition's error code."""
     topics = [
         {
             "topic_name": name,
@@ -318,12 +330,13 @@ async def _listing(cluster: KafkaCluster, broker: Address) -> dict[str, Any]:
 
 
 async def _read(cluster: KafkaCluster, coordinator: Address, ids: list[str]) -> Results[str, Group]:
+    """Describes the groups `ids` at their coordinator, and adds each group's offsets."""
     results = await _describe(cluster, coordinator, ids)
-    groups = {key: result for key, result in results.items() if isinstance(result, Group)}
+    groups = {group_id: result for group_id, result in results.items() if isinstance(result, Group)}
     for request, is_share in _OFFSET_REQUESTS:
         wanted = [
-            {"group_id": key, "topics": None}
-            for key, group in groups.items()
+            {"group_id": group_id, "topics": None}
+            for group_id, group in groups.items()
             if (group.kind == SHARE) is is_share
         ]
         if wanted:
@@ -335,12 +348,17 @@ async def _read(cluster: KafkaCluster, coordinator: Address, ids: list[str]) -> 
 async def _describe(
     cluster: KafkaCluster, coordinator: Address, ids: list[str]
 ) -> Results[str, Group]:
-    """Describes groups. Each type has its own request, which answers "not found" for the other types."""
+    """Describes the groups `ids` at their coordinator, without their offsets.
+
+    Each type of group has its own request, which answers "not found" for the other types, so the
+    requests are tried in turn. A group that none describes is looked up in the coordinator's
+    listing.
+    """
     results: Results[str, Group] = {}
-    for kind, request, name in _DESCRIPTIONS:
-        if not (left := tuple(group_id for group_id in ids if group_id not in results)):
+    for kind, request, ids_field in _DESCRIPTIONS:
+        if not (remaining := tuple(group_id for group_id in ids if group_id not in results)):
             return results
-        fields = {name: left, "include_authorized_operations": False}
+        fields = {ids_field: remaining, "include_authorized_operations": False}
         try:
             response = await cluster.ask(coordinator, request, **fields)
         except UnsupportedError:
@@ -350,13 +368,16 @@ async def _describe(
                 results[group.group_id] = refusal(group_subject(group.group_id), group.error_code)
             elif not group.error_code and group.group_state != "Dead":
                 results[group.group_id] = _group(kind, group)
-    if left := tuple(group_id for group_id in ids if group_id not in results):
+    if remaining := tuple(group_id for group_id in ids if group_id not in results):
         listed = await _listing(cluster, coordinator)
-        results |= {group_id: _undescribed(group_id, listed.get(group_id)) for group_id in left}
+        results |= {
+            group_id: _undescribed(group_id, listed.get(group_id)) for group_id in remaining
+        }
     return results
 
 
 def _undescribed(group_id: str, listed: Any) -> Group | AquiferError:
+    """Builds a group of an unknown type from its entry in ListGroups; without one, it does not exist."""
     if listed is None:
         return no_such_group(group_id)
     kind = getattr(listed, "group_type", "classic").lower()
@@ -364,6 +385,7 @@ def _undescribed(group_id: str, listed: Any) -> Group | AquiferError:
 
 
 def _group(kind: str, described: Any) -> Group:
+    """Converts the description of a `classic`, `consumer` or `share` group, with its members."""
     from aquifer_client.kafka.assignments import assigned_partitions  # noqa: PLC0415
 
     def held(member: Any) -> Iterable[PartitionKey]:
@@ -392,6 +414,11 @@ def _group(kind: str, described: Any) -> Group:
 
 
 def _with_offsets(group: Group, fetched: Any) -> Group | AquiferError:
+    """Returns `group` with the offsets in its entry of a response, or the first error in that entry.
+
+    The response is that of OffsetFetch, or of DescribeShareGroupOffsets for a share group. A
+    negative offset or lag means that there is none.
+    """
     if fetched.error_code:
         return refusal(group_subject(group.group_id), fetched.error_code)
     is_share = group.kind == SHARE

@@ -41,22 +41,26 @@ _OF_GROUP_MEMBERS: Final = re.compile(
 
 
 def for_librdkafka(properties: Mapping[str, str]) -> dict[str, str]:
-    """The properties under librdkafka's names."""
-    found = {}
+    """Returns Java's client properties under librdkafka's names and with its values.
+
+    An empty property that would name Java classes is dropped. Idempotence is turned off where
+    Java's producer would turn it off.
+    """
+    translated = {}
     for key, value in properties.items():
         if key in _SOCKET_BUFFERS:
-            found[f"socket.{key}"] = "0" if value == "-1" else value  # the system's default
+            translated[f"socket.{key}"] = "0" if value == "-1" else value  # the system's default
         elif key == _IGNORE_KEYS and value.lower() in ("true", "false"):
-            found |= {"partitioner": "random"} if value.lower() == "true" else {}
+            translated |= {"partitioner": "random"} if value.lower() == "true" else {}
         elif value or key not in _JAVA_CODE:
-            found[_RENAMED.get(key, key)] = value
-    if not NOT_IDEMPOTENT.isdisjoint(found.items()):
-        found.setdefault("enable.idempotence", "false")
-    return found
+            translated[_RENAMED.get(key, key)] = value
+    if not NOT_IDEMPOTENT.isdisjoint(translated.items()):
+        translated.setdefault("enable.idempotence", "false")
+    return translated
 
 
 def without_membership(properties: Mapping[str, str]) -> dict[str, str]:
-    """An application's file configures its consumer group, which no command joins."""
+    """Drops the properties of group membership, which an application's file has and no command needs."""
     return {key: value for key, value in properties.items() if not _OF_GROUP_MEMBERS.fullmatch(key)}
 
 
@@ -68,10 +72,11 @@ def is_unknown(key: str) -> bool:
 
 
 def without_unknown(properties: Mapping[str, str]) -> dict[str, str]:
-    """Skips what no client here knows, as Kafka's tools do with a file.
+    """Returns the properties without those that no client here knows, as Kafka's tools do with a file.
 
     Raises:
-        InvalidConfigurationError: skipping a key could lead to a connection without security, or to another cluster.
+        InvalidConfigurationError: skipping a key could lead to a connection without security, or to
+            another cluster.
     """
     known = {key: value for key, value in properties.items() if not is_unknown(key)}
     for key in properties:
@@ -81,17 +86,24 @@ def without_unknown(properties: Mapping[str, str]) -> dict[str, str]:
 
 
 def _check_harmless(key: str, *, names_protocol: bool) -> None:
+    """Raises `InvalidConfigurationError` if an unknown key may be a misspelled address or security setting.
+
+    `names_protocol` says that the file sets `security.protocol`.
+    """
     if difflib.get_close_matches(key, [BOOTSTRAP], cutoff=0.85):
         raise InvalidConfigurationError(
             f"the client property {key} is unknown; did you mean {BOOTSTRAP}?"
         )
     first, *others = words = re.split(r"[._-]", key)
-    is_ours = first in _LOGIN_WORDS or difflib.get_close_matches(
+    starts_like_security = first in _LOGIN_WORDS or difflib.get_close_matches(
         first, _SECURITY_WORDS, cutoff=0.75
     )
-    # Behind a prefix, the key may be another client's. It is if the file says how this one connects.
-    may_be_ours = not names_protocol and _OTHER_SERVERS.isdisjoint(words)
-    if is_ours or (may_be_ours and not set(others).isdisjoint(_SECURITY_WORDS)):
+    # A security word after a prefix may belong to another client of the application. That is
+    # assumed if the file says how this client connects, or the key names another kind of server.
+    may_be_for_this_client = not names_protocol and _OTHER_SERVERS.isdisjoint(words)
+    if starts_like_security or (
+        may_be_for_this_client and not set(others).isdisjoint(_SECURITY_WORDS)
+    ):
         raise InvalidConfigurationError(
             f"the client property {key} is unknown, and seems to be about security; give it Kafka's"
             " name, which starts with security., ssl. or sasl., or remove it"
@@ -100,9 +112,11 @@ def _check_harmless(key: str, *, names_protocol: bool) -> None:
 
 @lru_cache(1024)
 def _librdkafka_knows(key: str) -> bool:
-    """librdkafka has no list of its properties, but names the first one that it lacks.
+    """Whether librdkafka has a property with this name.
 
-    The last one here keeps the client from starting.
+    librdkafka has no list of its properties, but its error names the first unknown one. So this
+    configures a producer with `key` and then with a property that does not exist, which also keeps
+    the producer from starting.
     """
     # Imported on use: most commands do not need librdkafka.
     from confluent_kafka import KafkaException, Producer  # noqa: PLC0415

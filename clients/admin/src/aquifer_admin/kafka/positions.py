@@ -1,6 +1,7 @@
-"""Where the groups of the broker nodes stand, from the metadata service.
+"""Reads the offsets of the broker nodes' groups from the metadata service.
 
-A viewer's token is enough. `groups` asks the brokers instead, and so also works for Apache Kafka.
+A viewer's token is enough for that. The module `groups` asks the brokers instead, and so also works
+for Apache Kafka.
 """
 
 from collections.abc import Mapping, Sequence
@@ -49,16 +50,20 @@ class TopicPositions:
 
 
 async def topic_positions(metadata: Metadata, topic: TopicInfo) -> TopicPositions:
-    """Reads the offsets of the classic, consumer and share groups that have some in a topic."""
+    """Returns the offsets that classic, consumer and share groups have in a topic.
+
+    The number of groups that are read is limited, and the result counts the groups beyond that
+    limit.
+    """
     committing = set(await metadata.groups_with_offsets(topic.name))
     sharing = set(await metadata.groups_with_state(share_topic_id=str(topic.topic_id)))
     ids = sorted(committing | sharing)
-    # A share group commits no offsets.
     names = {str(topic.topic_id): topic.name}
+    # A share group commits no offsets, so a group that has some is not a share group.
     found = await in_parallel(
         _committed(metadata, group, topic)
         if group in committing
-        else _shared(metadata, group, names)
+        else _share_start_offsets(metadata, group, names)
         for group in ids[: CONSOLE_TOPIC_GROUPS.most]
     )
     return TopicPositions(
@@ -76,12 +81,18 @@ async def group_positions(
     metadata: Metadata, group: str, names: Mapping[str, str]
 ) -> list[GroupOffset]:
     """Lists one group's offsets in order. `names` has the names of all topics by id."""
-    found = await _committed(metadata, group, None) or await _shared(metadata, group, names)
+    found = await _committed(metadata, group, None) or await _share_start_offsets(
+        metadata, group, names
+    )
     return sorted(found, key=lambda position: (position.topic, position.partition))
 
 
 async def _committed(metadata: Metadata, group: str, topic: TopicInfo | None) -> list[GroupOffset]:
-    """Reads a group's committed offsets in one topic, or in all."""
+    """Reads a group's committed offsets in one topic, or in all if `topic` is None.
+
+    The service lists offsets by topic and partition. For one topic, the listing starts just before
+    its partition 0, and ends at the first page that reaches another topic.
+    """
     found: list[GroupOffset] = []
     page_size = min(_PAGE_SIZE, len(topic.partitions) + 1) if topic else _PAGE_SIZE
     after = cluster_pb2.TopicPartition(topic=topic.name, partition=-1) if topic else None
@@ -100,7 +111,9 @@ async def _committed(metadata: Metadata, group: str, topic: TopicInfo | None) ->
         after = cluster_pb2.TopicPartition(topic=last.topic, partition=last.partition)
 
 
-async def _shared(metadata: Metadata, group: str, names: Mapping[str, str]) -> list[GroupOffset]:
+async def _share_start_offsets(
+    metadata: Metadata, group: str, names: Mapping[str, str]
+) -> list[GroupOffset]:
     """Reads a share group's start offsets in the topics whose ids are in `names`."""
     return [
         GroupOffset(

@@ -1,4 +1,7 @@
-"""Reads the file of `--command-config`: it means what it means to Kafka's tools, or is refused."""
+"""Reads the Java properties file of `--command-config`.
+
+A file either has the same meaning as for Kafka's tools, or is refused.
+"""
 
 import re
 from pathlib import Path
@@ -19,10 +22,11 @@ _OWN_KEY: Final = re.compile(r"[a-z][\w-]*", re.I | re.ASCII)
 
 
 def read_properties(file: Path) -> dict[str, str]:
-    """Keys are in lower case, and values are stripped. Later lines win.
+    """Returns a file's properties, with keys in lower case and values stripped. Later lines win.
 
     Raises:
-        InvalidConfigurationError: the file is unreadable or malformed. The message has no value of it.
+        InvalidConfigurationError: the file is unreadable or malformed. The message quotes no value,
+            since that could be a secret.
     """
     found = {}
     try:
@@ -39,6 +43,12 @@ def read_properties(file: Path) -> dict[str, str]:
 
 
 def _mistake(entry: KeyValue) -> str | None:
+    """Returns what is wrong with an entry, or None if nothing is.
+
+    Java reads any line as a property. A stray line, such as one of a password or a private key, is
+    refused here without being quoted. An entry counts as a property if it has `=` or `:` after a
+    plausible key, or a dotted key and a value.
+    """
     key, value = entry.key, entry.value
     is_dotted = _DOTTED_KEY.fullmatch(key)
     # The last line of Base64 ends with =, and so has no value.
@@ -48,7 +58,8 @@ def _mistake(entry: KeyValue) -> str | None:
         return (
             r"expected key=value; if it continues the line before, end that one with \ and no space"
         )
-    # The value of a skipped key does not matter, unless a backslash makes it swallow the next line.
+    # An unknown key is skipped, so its value does not matter, unless a backslash makes the value
+    # swallow the next line.
     if is_dotted and len(entry.source.splitlines()) == 1 and is_unknown(key.lower()):
         return None
     return find_value_mistake(key, entry)
