@@ -56,31 +56,41 @@ class TailSegment(WalBatches):
     def is_full(
         self, config: LogConfig, end_offset: int, size_bytes: int, time_ms: int, clock: Clock
     ) -> bool:
-        """Whether a batch has to go into a new segment, by the rules of `LogSegment.must_roll`."""
+        """Whether a batch has to go into a new segment, by the rules for a segment on disk.
+
+        It has to if the segment would be too large or too old, would span too many offsets, or
+        would have a full index once it is tiered. `end_offset`, `size_bytes` and `time_ms` describe
+        the batch.
+        """
         if time_ms >= 0 and self.first_timestamp_ms is not None:
             waited_ms = time_ms - self.first_timestamp_ms
         else:
             waited_ms = clock.now_ms() - self.started_ms
         size_bytes += self.logical_positions[-1]
-        entries = config.segment_index_bytes // TIME_INDEX_ENTRY_BYTES
+        max_index_entries = config.segment_index_bytes // TIME_INDEX_ENTRY_BYTES
         return (
             size_bytes > config.segment_bytes
             or waited_ms > config.segment_ms - self._jitter_ms
             or end_offset - self.offsets[0] > INT_MAX
-            or (len(self.files) >= entries and size_bytes >= entries * config.index_interval_bytes)
+            # An index has at most one entry for each batch, and for each index interval.
+            or (
+                len(self.files) >= max_index_entries
+                and size_bytes >= max_index_entries * config.index_interval_bytes
+            )
         )
 
     def folded(self) -> TailSegment:
-        """Returns a copy without its batches, which takes constant memory."""
-        whole = WalBatches(self.base_offset, self.started_ms)
-        whole.files.append(None)
-        whole.offsets.append(self.end_offset)
-        whole.max_timestamps.append(self.max_timestamp_ms)
-        whole.logical_positions.append(self.logical_bytes)
-        whole.oldest_epoch, whole.newest_epoch = self.oldest_epoch, self.newest_epoch
-        other = copy.copy(self)
-        vars(other).update(vars(whole), is_folded=True)
-        return other
+        """Returns a copy that takes constant memory, in which one unreadable batch stands for all."""
+        single_batch = WalBatches(self.base_offset, self.started_ms)
+        single_batch.files.append(None)
+        single_batch.offsets.append(self.end_offset)
+        single_batch.max_timestamps.append(self.max_timestamp_ms)
+        single_batch.logical_positions.append(self.logical_bytes)
+        single_batch.oldest_epoch, single_batch.newest_epoch = self.oldest_epoch, self.newest_epoch
+        result = copy.copy(self)
+        # This replaces the fields of `WalBatches`, and keeps those of this class.
+        vars(result).update(vars(single_batch), is_folded=True)
+        return result
 
 
 class TailSegments(WalRecords):
@@ -120,7 +130,10 @@ class TailSegments(WalRecords):
             self.all[index] = other
 
     def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
-        """Locates batches like `WalRecords.locate`, but returns None for a folded segment."""
+        """Returns the segment and the batch numbers that a consumer may read from `offset` on.
+
+        Returns None if the offset is not readable locally, or if its segment is folded.
+        """
         state, segment = self._state, self.all[-1]
         bound = state.upper_bound(isolation)
         if not state.local_log_start_offset <= offset < bound:
