@@ -1,4 +1,11 @@
-"""Opens a read replica's partitions when consumers ask for them, and keeps them in step with the source."""
+"""Opens a read replica's partitions when consumers ask for them, and keeps them in step with the source.
+
+A partition's *range* (`SourceRange`, usually named `tiered`) is the offsets that the source cluster
+has tiered. A *load* reads the leader epochs and open transactions at the end of that range
+(`TieredEnd`), and then opens or updates the partition. A partition's *epoch floor* is the lowest
+leader epoch in which it may serve; raising the epoch makes clients check their position for
+truncation. A *suspended* partition gives consumers a retriable error until its next load.
+"""
 
 import asyncio
 import time
@@ -41,7 +48,12 @@ _RECHECK_S: Final = 120.0
 
 @dataclass(slots=True)
 class _OpenPartition:
-    """An open partition, with the source's tiered range and the state that was read for that range's end."""
+    """An open partition, with the source's tiered range and the state at that range's end.
+
+    Attributes:
+        read_s: When it was opened, or last seen to have been read by a consumer.
+        checked_s: When its range was last compared with the source's.
+    """
 
     hosted: ReadOnlyPartition
     source_range: SourceRange
@@ -51,9 +63,11 @@ class _OpenPartition:
 
 
 class SourcePartitions:
-    """The open partitions; closed ones cost nothing here or at the source.
+    """Tracks the open partitions. Closed ones cost nothing here or at the source.
 
-    The owner enters `loop` and calls `close`.
+    `_hosted(tip)` returns a partition's entry in `_open`, unless its topic has been removed
+    meanwhile. `_changed` has the partitions whose range is to be read again. The owner enters
+    `loop` and calls `close`.
     """
 
     def __init__(
@@ -99,14 +113,22 @@ class SourcePartitions:
         await asyncio.gather(*self._loads.values(), return_exceptions=True)
 
     async def catch_up(self, wanted: Collection[TopicIdPartition]) -> list[TopicIdPartition]:
-        """Implements `CatchUp`. A load outlives its request, and serves the next."""
+        """Opens the wanted partitions that this broker leads, and returns all that are still not open.
+
+        It waits for at most `_WAIT_S`. A load that takes longer goes on, and serves the next
+        request. Implements `CatchUp`.
+        """
         closed = [tip for tip in wanted if self._is_served_here(tip) and self._hosted(tip) is None]
         if closed:
             await asyncio.wait([self._load(tip, None) for tip in closed], timeout=_WAIT_S)
         return [tip for tip in wanted if self._hosted(tip) is None]
 
     def losses(self) -> Iterator[Finding]:
-        """Yields the lost segments that loads and consumers have met, and the open partitions' recorded losses."""
+        """Yields findings for lost segments.
+
+        They cover the losses that loads and consumers have met, and those that the source has
+        recorded for the open partitions.
+        """
         yield from self._ends.damaged.findings()
         for tip, opened in self._open.items():
             log = opened.hosted.log
@@ -126,6 +148,10 @@ class SourcePartitions:
         return opened if is_hosted else None
 
     async def _refresh(self) -> None:
+        """Runs one poll: closes idle partitions, follows changed ranges, and retries damaged ones.
+
+        If a database is reported to be outdated, all open partitions are suspended.
+        """
         self._close_unused()
         await self._raise_epochs()
         try:
@@ -141,30 +167,39 @@ class SourcePartitions:
             self._load(tip, None)
 
     async def _note_changes(self) -> None:
-        """Notes the partitions whose range may have changed, including those that are being opened."""
+        """Adds to `_changed` the open or loading partitions whose range may have changed.
+
+        With few open partitions, all of them count as changed, which is cheaper for the source than
+        listing its changes.
+        """
         changed = None
         if len(self._open) > _MAX_POLLED_DIRECTLY:
             self._cursor, changed = await self._source.changes(self._cursor)
         else:
             self._cursor = 0
-        if changed is None:
+        if changed is None:  # Any partition may have changed.
             self._changed.update(self._open, self._loads)
-        for topic_id, number in changed or ():
+        for topic_id, partition in changed or ():
             if topic := self._view.topic_by_id(topic_id):
-                self._changed.add(topic.id_of(number))
+                self._changed.add(topic.id_of(partition))
         self._changed = {tip for tip in self._changed if tip in self._open or tip in self._loads}
 
     async def _follow_changed(self) -> None:
+        """Reads the ranges of the open partitions in `_changed`, and starts a load where one differs.
+
+        A partition with a load in flight stays in `_changed` for the next poll.
+        """
         polled = [(tip, self._open[tip]) for tip in self._changed if tip in self._open]
-        loading = set(self._loads)
+        loading_before = set(self._loads)
         ranges = await self._source.ranges([tip for tip, _ in polled], retry=False)
         for (tip, opened), tiered in zip(polled, ranges, strict=True):
-            if _may_give_up(tiered, opened.source_range):
-                # Given-up records must not wait for the store, which a load needs.
+            if _may_have_lost_served_records(tiered, opened.source_range):
+                # Records that an election may have discarded must stop being served at once. A load
+                # would first have to wait for the object store.
                 _suspend(opened)
                 if load := self._loads.get(tip):
                     load.cancel()
-            if tip in loading or tip in self._loads:
+            if tip in loading_before or tip in self._loads:
                 continue
             self._changed.discard(tip)
             opened.checked_s = time.monotonic()
@@ -174,12 +209,16 @@ class SourcePartitions:
                 _suspend(opened)
                 continue
             if tiered.start_offset > opened.hosted.log.log_start_offset:
-                # Deleted records must not wait for the store.
+                # Deleted records likewise stop being served at once, ahead of the load.
                 raised = opened.source_range._replace(start_offset=tiered.start_offset)
                 opened.hosted.follow(raised, opened.end)
             self._load(tip, tiered)
 
     def _close_unused(self) -> None:
+        """Closes the partitions that are idle, removed or led elsewhere.
+
+        An open partition whose range has not been checked for `_RECHECK_S` is marked as changed.
+        """
         now_s = time.monotonic()
         for tip, opened in tuple(self._open.items()):
             if opened.hosted.was_read:
@@ -190,6 +229,8 @@ class SourcePartitions:
                 self._tails.discard(opened.hosted, reopen=False)
                 del self._open[tip]
                 hosted = opened.hosted
+                # If the leader epoch has not reached the floor, clients have yet to check their
+                # position. -1 equals no epoch of the source, so it forces that check on reopening.
                 is_checked = hosted.leader_epoch >= hosted.epoch_floor
                 closed = self._closed.setdefault(tip.topic_id, {})
                 closed[tip.partition] = hosted.checked_epoch if is_checked else -1
@@ -200,6 +241,7 @@ class SourcePartitions:
                 del self._closed[topic_id]
 
     async def _raise_epochs(self) -> None:
+        """Asks the replica's metadata service to raise each leader epoch that is below its floor."""
         floors = [
             EpochFloor(tip.topic_id, tip.partition, opened.hosted.epoch_floor)
             for tip, opened in self._open.items()
@@ -209,6 +251,7 @@ class SourcePartitions:
             await self._own.alter(self._view.broker_epoch, floors=floors)
 
     def _load(self, tip: TopicIdPartition, tiered: SourceRange | None) -> asyncio.Task[None]:
+        """Starts a partition's load in the background unless one is running, and returns its task."""
         if (task := self._loads.get(tip)) is None:
             task = self._loads[tip] = asyncio.create_task(
                 self._read(tip, tiered), name=f"open {tip}"
@@ -217,7 +260,11 @@ class SourcePartitions:
         return task
 
     async def _read(self, tip: TopicIdPartition, tiered: SourceRange | None) -> None:
-        """Loads a partition's state from the source. After a failure, the next request or poll tries again."""
+        """Loads a partition's state from the source, and applies it.
+
+        If `tiered` is None, the range is fetched first. After a failure, the next request or poll
+        tries again.
+        """
         try:
             async with asyncio.timeout(_LOAD_DEADLINE_S):
                 tiered = tiered or await self._ranges.answer(tip)
@@ -237,6 +284,10 @@ class SourcePartitions:
             self._apply(tip, tiered, end)
 
     def _apply(self, tip: TopicIdPartition, tiered: SourceRange, end: TieredEnd) -> None:
+        """Makes a partition serve the loaded range, after opening it if necessary.
+
+        If that needs a higher leader epoch, the loop is woken to ask for one.
+        """
         if (opened := self._hosted(tip)) is None:
             hosted = self._tails.open_read_only(RemoteOnlyLog(tip, self._clock))
             if hosted is None:
@@ -259,20 +310,27 @@ def _suspend(opened: _OpenPartition) -> None:
     opened.hosted.suspend()
 
 
-def _may_give_up(tiered: SourceRange, before: SourceRange) -> bool:
-    """Whether served records may be gone: the end has fallen, or lies in an epoch that is not known
-    to begin after them.
+def _may_have_lost_served_records(tiered: SourceRange, before: SourceRange) -> bool:
+    """Returns whether an election at the source may have discarded records that were served here.
+
+    `before` is the range that was served, and `tiered` is the new one. Records may be gone if the
+    end has fallen, or if the new last epoch is not known to begin at or after the old end.
     """
     if not (before.is_known and tiered.is_known):
         return False
     if max(before.start_offset, tiered.start_offset) >= before.end_offset:
-        return False
-    starts = {before.last_epoch: before.end_offset, **dict(before.later_epochs)}
-    return min(tiered.end_offset, starts.get(tiered.last_epoch, -1)) < before.end_offset
+        return False  # Nothing was served, or all of it has been deleted.
+    # The old last epoch is listed with the old end, because continuing in it discards nothing.
+    epoch_starts = {before.last_epoch: before.end_offset, **dict(before.later_epochs)}
+    return min(tiered.end_offset, epoch_starts.get(tiered.last_epoch, -1)) < before.end_offset
 
 
 def _has_same_end(tiered: SourceRange, before: SourceRange) -> bool:
-    """Whether at most the start has risen, a gap was recorded, or an epoch has begun after the tiered records."""
+    """Returns whether the state that was loaded for the range `before` is still valid for `tiered`.
+
+    It is if the ranges differ only by a higher start, by recorded gaps, or by leader epochs that
+    began after the tiered records.
+    """
     is_same = before == tiered._replace(
         start_offset=before.start_offset,
         gaps=before.gaps,

@@ -1,4 +1,10 @@
-"""Keeps the logs of linked partitions in step with the segments that their link adds."""
+"""Keeps the logs of linked partitions in step with the segments that their link adds.
+
+A *link* copies another cluster's topics into remote segments. A partition's *extent* is the range
+of offsets in those segments. In each numbered *pass*, the broker reads the extents of the
+partitions that are *due*, because they have changed or a request waits for them, and updates their
+logs.
+"""
 
 import asyncio
 from collections.abc import Callable, Collection
@@ -39,12 +45,12 @@ _Key = tuple[KafkaUuid, int]
 
 @dataclass(slots=True, eq=False)
 class _Followed:
-    """A hosted partition. It implements `Journal` for the partition's tail, which has no entries.
+    """A hosted partition. It implements `Journal` for the partition's log, with no entries.
 
     Attributes:
         extent: The range that the log has; None at first.
-        current_in: The last pass whose range the log has.
-        wanted_in: The earliest pass that will do for those who wait.
+        current_in: The number of the last pass whose extent the log has adopted.
+        wanted_in: The pass that waiting requests need the log to reach.
     """
 
     logs: LinkedLogs
@@ -67,7 +73,7 @@ class _Followed:
             )
 
     async def raise_start(self, offset: int) -> None:
-        """The manager has recorded the start before it tells the broker."""
+        """Catches up, which suffices because the manager records a start before it tells the broker."""
         await self.catch_up()
 
     async def await_acknowledged(self) -> None:
@@ -124,7 +130,10 @@ class LinkedLogs:
         await self._running.aclose()
 
     async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
-        """Waits until logs have the segments that were finished before the call. Returns the partitions that do not."""
+        """Waits until the partitions' logs have all segments that were finished before this call.
+
+        Returns the partitions that are still behind after `_CATCH_UP_S`.
+        """
         wanted_in = self._passes + 1
 
         def is_current(partition: TopicIdPartition) -> Callable[[], bool]:
@@ -142,6 +151,7 @@ class LinkedLogs:
         return {partition for partition in partitions if not is_current(partition)()}
 
     def _add(self, partition: Partition) -> None:
+        """Starts following a newly hosted linked partition, and makes it due in the next pass."""
         if not isinstance(partition, LinkedPartition):
             return
         key = _key(partition.topic_id_partition)
@@ -162,6 +172,11 @@ class LinkedLogs:
             partition.was_read = False
 
     async def _follow(self) -> None:
+        """Runs one pass: reads the extents of the due partitions, and starts to update their logs.
+
+        It takes every due log that is needed by a client, but only the `_UNREAD_PER_PASS` most
+        outdated of the others. Logs that are still loading stay due.
+        """
         if not self._logs:
             self._due.clear()
             return
@@ -173,20 +188,26 @@ class LinkedLogs:
             if not (followed := self._logs[key]).is_loading:
                 (keys if followed.is_needed else unread).append(key)
         keys += nsmallest(_UNREAD_PER_PASS, unread, key=lambda key: self._logs[key].current_in)
-        chosen = [self._logs[key] for key in keys]
+        to_update = [self._logs[key] for key in keys]
         self._due.difference_update(keys)
         self._passes += 1
         try:
-            extents = await self._ranges.of([one.partition.topic_id_partition for one in chosen])
+            extents = await self._ranges.of(
+                [followed_log.partition.topic_id_partition for followed_log in to_update]
+            )
         except BaseException:
             self._due.update(keys)
             raise
-        for followed in chosen:
+        for followed in to_update:
             followed.is_loading = True
             extent = extents[followed.partition.topic_id_partition]
             self._tasks.start(self._update(followed, extent, self._passes))
 
     async def _update(self, followed: _Followed, extent: SourceRange, read_in: int) -> None:
+        """Brings a log to the extent that pass number `read_in` has read, and lets its partition serve.
+
+        If the extent is unusable or the load fails, the partition becomes due again.
+        """
         partition = followed.partition
         log = partition.log
         try:
@@ -214,15 +235,22 @@ class LinkedLogs:
             followed.is_loading = False
 
     async def _load(self, followed: _Followed, extent: SourceRange) -> None:
-        """Gives a log its bounds, and the lineage and the open transactions of its last segment."""
-        log, before = followed.partition.log, followed.extent
+        """Makes a log match an extent, unless it has the same bounds already.
+
+        If the end has moved or the start has fallen, the log restarts with the lineage and the open
+        transactions of the last segment. If only the start has risen, just the log start is moved.
+        """
+        log, previous_extent = followed.partition.log, followed.extent
         start, end = extent.start_offset, extent.end_offset
 
         def admit() -> None:
             if not self._is_hosted(followed):
                 raise NotLeaderError(f"{log.topic_id_partition} has left this broker")
 
-        if before is not None and (before.start_offset, before.end_offset) == (start, end):
+        if previous_extent is not None and (
+            previous_extent.start_offset,
+            previous_extent.end_offset,
+        ) == (start, end):
             return
         if start == end:
             # Retention deletes the remaining segments only if it knows their epoch.
@@ -230,7 +258,11 @@ class LinkedLogs:
             await log.restart_from_remote(
                 end, log_start_offset=end, epochs=epochs, producer_snapshot=None, admit=admit
             )
-        elif before is None or before.end_offset != end or start < log.log_start_offset:
+        elif (
+            previous_extent is None
+            or previous_extent.end_offset != end
+            or start < log.log_start_offset
+        ):
             await self._bootstrap(
                 log, offset=end - 1, epoch=extent.last_epoch, log_start_offset=start, admit=admit
             )

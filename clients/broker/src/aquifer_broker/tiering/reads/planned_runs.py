@@ -1,4 +1,8 @@
-"""Caches fetch plans, so a sequential reader needs one manager call for many reads."""
+"""Caches fetch plans, so a sequential reader needs one manager call for many reads.
+
+A *plan* is the manager's answer to which remote segment a read should use. A reusable plan also
+names the following segments, and together they form a *run*.
+"""
 
 import time
 from bisect import bisect_right
@@ -23,7 +27,7 @@ _MAX_REACH_BYTES: Final = 32 << 20
 
 
 class _Span(NamedTuple):
-    """A segment, and its offsets of the leader epoch."""
+    """A segment, and its first and last offset in the leader epoch of the request."""
 
     first_offset: int
     last_offset: int
@@ -32,6 +36,14 @@ class _Span(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Run:
+    """A cached plan for consecutive segments.
+
+    Attributes:
+        asked: The request for which the manager made the plan.
+        is_truncated: The run ends because of a limit on its size, so more segments may follow.
+        until_s: When it expires.
+    """
+
     asked: RemoteFetch
     plan: FetchPlan
     spans: tuple[_Span, ...]
@@ -39,6 +51,10 @@ class _Run:
     until_s: float
 
     def serves(self, request: RemoteFetch) -> bool:
+        """Returns whether the plan is valid for a request, apart from the request's offset.
+
+        A plan made for READ_COMMITTED serves both isolation levels.
+        """
         asked = self.asked
         return (
             asked.leader_epoch == request.leader_epoch
@@ -48,19 +64,21 @@ class _Run:
         )
 
     def plan_of(self, request: RemoteFetch) -> FetchPlan | None:
+        """Returns the plan for a request's offset, or None if the manager should be asked instead."""
         offset, spans = request.fetch_offset, self.spans
-        number = bisect_right(spans, offset, key=lambda span: span.first_offset) - 1
-        if number < 0 or offset > spans[number].last_offset:
+        index = bisect_right(spans, offset, key=lambda span: span.first_offset) - 1
+        if index < 0 or offset > spans[index].last_offset:
             return None
-        segment, is_last = spans[number].segment, number + 1 == len(spans)
+        segment, is_last = spans[index].segment, index + 1 == len(spans)
         if is_last and self.is_truncated and bytes_left(segment, offset) < 2 * request.max_bytes:
-            return None  # the next segment is worth prefetching
+            # The run is nearly used up. A new plan names the next segment, so it can be prefetched.
+            return None
         return replace(
             self.plan,
             segment=segment,
             fetch_offset=offset,
             max_bytes=request.max_bytes,
-            next_segment=None if is_last else spans[number + 1].segment,
+            next_segment=None if is_last else spans[index + 1].segment,
         )
 
 
@@ -100,19 +118,24 @@ class PlannedRuns:
         return self._now_s() + self._ttl_s
 
     def keep(self, request: RemoteFetch, plan: FetchPlan, until_s: float) -> None:
-        """Caches a plan if it is reusable."""
+        """Caches a plan until `until_s`, if it is reusable.
+
+        It replaces the partition's expired runs, and any run with the same start. Only the newest
+        few runs of a partition are kept.
+        """
         if not plan.reusable or plan.segment is None:
             return
         spans = tuple(_spans(request.leader_epoch, plan.segment, *plan.following))
         if not spans:
             return
-        covered = bytes_left(plan.segment, plan.fetch_offset)
-        covered += sum(segment.segment_size_bytes for segment in plan.following)
+        covered_bytes = bytes_left(plan.segment, plan.fetch_offset)
+        covered_bytes += sum(segment.segment_size_bytes for segment in plan.following)
         run = _Run(
             asked=request,
             plan=replace(plan, following=()),
             spans=spans,
-            is_truncated=covered >= self.reach_bytes(request) or len(spans) >= MAX_RUN_SEGMENTS,
+            is_truncated=covered_bytes >= self.reach_bytes(request)
+            or len(spans) >= MAX_RUN_SEGMENTS,
             until_s=until_s,
         )
         tip = request.topic_id_partition

@@ -1,4 +1,9 @@
-"""Remote read purgatory: a read outlives its fetch and serves the client's retry."""
+"""Remote read purgatory: a read outlives its fetch and serves the client's retry.
+
+A *fetch* is a client's request, and a *read* is one background download of remote records. The
+read's result is a *run* of batches, of which each fetch takes a *part*. A *reader* is a client's
+connection, and its *window* is the size of its next read.
+"""
 
 import asyncio
 from collections import OrderedDict
@@ -47,18 +52,20 @@ class _ReadResult:
 
 @dataclass(slots=True, eq=False)
 class _Read:
+    """A read in flight, or finished with its result still in memory. `ticket` is its admission."""
+
     request: RemoteFetch
     ticket: Ticket
     task: asyncio.Task[_ReadResult]
 
     def serves(self, request: RemoteFetch) -> bool:
-        """Whether this read's result covers the start of the request."""
-        mine = self.request
+        """Returns whether this read's result has, or will have, the first records of a request."""
+        own_request = self.request
         return (
-            mine.topic_id_partition == request.topic_id_partition
-            and mine.isolation == request.isolation
-            and mine.local_log_start_offset == request.local_log_start_offset
-            and mine.lineage == request.lineage
+            own_request.topic_id_partition == request.topic_id_partition
+            and own_request.isolation == request.isolation
+            and own_request.local_log_start_offset == request.local_log_start_offset
+            and own_request.lineage == request.lineage
             and self._covers(request.fetch_offset)
             and not (self.task.done() and self.lacks_first_batch(request))
         )
@@ -70,6 +77,11 @@ class _Read:
         return not self.task.result().size_bytes
 
     def _covers(self, fetch_offset: int) -> bool:
+        """Returns whether this read can serve an offset.
+
+        While it runs, only its own start offset is certain. Once it has succeeded, any offset in
+        its result will do.
+        """
         start = self.request.fetch_offset
         if not self.task.done():
             return fetch_offset == start
@@ -114,7 +126,10 @@ class RemoteReads:
         return sum(not read.task.done() for read in self._reads)
 
     async def read(self, request: RemoteFetch, reader: Hashable = None) -> ReadRecords:
-        """Starts a read, or joins an equivalent one. Cancelling the caller does not cancel the read.
+        """Returns the records for one fetch, from a read that it starts or joins.
+
+        Cancelling the caller does not cancel the read. The read's result stays in memory until it
+        is used up, and taking a part of it may start a read-ahead.
 
         Raises:
             QuotaExceededError: `ReadAdmission` refuses the read. Errors of the fetch path are
@@ -129,6 +144,7 @@ class RemoteReads:
                 self._forget(read)
             raise
         if read.lacks_first_batch(request):
+            # The joined read was not allowed to exceed its size for a large batch, but this one is.
             self._forget(read)
             return await self.read(request, reader)
         part = result.run.part(
@@ -166,6 +182,7 @@ class RemoteReads:
         return self._start(request, reader)
 
     def _start(self, request: RemoteFetch, reader: Hashable) -> _Read:
+        """Admits a read, and starts it in the background. Raises `QuotaExceededError` if it is refused."""
         request = self._with_segment_rest(request, reader)
         ticket = self._admission.admit(reader, request.max_result_bytes)
         task = asyncio.create_task(
@@ -178,9 +195,10 @@ class RemoteReads:
         return read
 
     def _with_segment_rest(self, request: RemoteFetch, reader: Hashable) -> RemoteFetch:
-        """Lets a read grow to twice its size, if it then reaches the end of its segment.
+        """Returns the request with permission to read up to twice as much to reach its segment's end.
 
-        A later read of that small rest would cost more GETs (the benchmark `far.cold_64p`).
+        A later read of that small rest would cost more GETs (the benchmark `far.cold_64p`). The
+        request is unchanged if the reader's last read was slow, or if read-ahead is not allowed.
         """
         rest_bytes = min(2 * request.max_bytes, self._read_ahead_bytes)
         if (
@@ -192,6 +210,7 @@ class RemoteReads:
         return replace(request, rest_bytes=rest_bytes)
 
     async def _fetch(self, request: RemoteFetch) -> _ReadResult:
+        """Reads from the fetch path within the deadline, and traces and times the read."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         with _TRACER.start_as_current_span(
@@ -215,22 +234,32 @@ class RemoteReads:
     def _advance_reader(
         self, request: RemoteFetch, reader: Hashable, part: RunPart, result: _ReadResult
     ) -> None:
-        """Records a reader's next offset, and reads ahead once it has consumed half of the buffer."""
+        """Records that a reader has taken `part`, and starts a read-ahead if one is due.
+
+        It is due once at most half of the reader's window remains in the current result.
+        """
         position = _position(request, part.end_offset)
-        before = _position(request, request.fetch_offset)
-        self._sizer.advanced(before, position, part.size_bytes, result.took_s)
-        window = self._sizer.window_bytes(position)
-        ahead = following(request, result.run.end_offset)
-        if not window or ahead is None:
+        previous_position = _position(request, request.fetch_offset)
+        self._sizer.advanced(previous_position, position, part.size_bytes, result.took_s)
+        window_bytes = self._sizer.window_bytes(position)
+        next_request = following(request, result.run.end_offset)
+        if not window_bytes or next_request is None:
             return
-        left = result.run.part(part.end_offset, window, min_one_batch=False).size_bytes
-        if 2 * left > window or not self._admission.allows_read_ahead(reader, window):
+        remaining_bytes = result.run.part(
+            part.end_offset, window_bytes, min_one_batch=False
+        ).size_bytes
+        if 2 * remaining_bytes > window_bytes or not self._admission.allows_read_ahead(
+            reader, window_bytes
+        ):
             return
-        if self._serving(ahead) is None:
-            self._start(replace(ahead, max_bytes=window, min_one_batch=True), reader)
+        if self._serving(next_request) is None:
+            self._start(replace(next_request, max_bytes=window_bytes, min_one_batch=True), reader)
 
     def _done(self, read: _Read) -> None:
-        """Drops a read that has failed, and logs the error if no fetch waits to report it."""
+        """Handles the end of a read's task. A successful read becomes the last to be evicted.
+
+        A failed read is dropped, and its error is logged if no fetch waits to report it.
+        """
         if self._closed or read not in self._reads:
             return
         error = None if read.task.cancelled() else read.task.exception()

@@ -44,7 +44,10 @@ class ReadSizer:
     def advanced(
         self, before: ReaderPosition, position: ReaderPosition, size_bytes: int, took_s: float
     ) -> None:
-        """Record a completed read and the reader's next position."""
+        """Records that a reader has moved from `before` to `position`, and adapts its window.
+
+        `size_bytes` is what it has consumed, and `took_s` is how long the remote read took.
+        """
         window = self._windows.pop(before, 0)
         if took_s < _QUICK_S:
             window = min(_GROWTH * max(window, size_bytes), self._max_window_bytes)

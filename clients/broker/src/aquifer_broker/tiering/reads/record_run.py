@@ -35,7 +35,12 @@ class _Boundary(NamedTuple):
 
 
 class RecordRun:
-    """Whole record batches, split into arbitrary pieces that are never joined, to avoid copying."""
+    """Whole record batches, split into arbitrary pieces that are never joined, to avoid copying.
+
+    A *position* is a byte index into the concatenated pieces, and `_starts` has each piece's
+    position. `_boundaries` is a sparse index of the positions between batches, about one per 64
+    KiB. `_attributes` has the attribute bits of all batches combined.
+    """
 
     def __init__(self, fetch_offset: int, pieces: Sequence[Piece]) -> None:
         """Indexes the batches. `pieces` are in order and not empty, and `fetch_offset` is the first
@@ -53,24 +58,27 @@ class RecordRun:
             size_bytes += len(piece)
         self.size_bytes = size_bytes
         self._boundaries = [_Boundary(fetch_offset, 0)]
-        end_offset, noted = fetch_offset, 0
+        end_offset, last_boundary = fetch_offset, 0
         for end_offset, end in self._walk(0):
-            if end - noted >= _BOUNDARY_INTERVAL_BYTES:
+            if end - last_boundary >= _BOUNDARY_INTERVAL_BYTES:
                 self._boundaries.append(_Boundary(end_offset, end))
-                noted = end
+                last_boundary = end
         self.end_offset = end_offset
 
     def part(self, fetch_offset: int, max_bytes: int, *, min_one_batch: bool) -> RunPart:
-        """Returns the batches that fit in `max_bytes`, from the first that reaches an offset.
+        """Returns the batches that fit in `max_bytes`, from the first that reaches `fetch_offset`.
 
-        With `min_one_batch` there is at least one.
+        With `min_one_batch`, the first batch is returned even if it is larger.
         """
         start = self._position_of(fetch_offset)
         limit = start + max_bytes
         if limit >= self.size_bytes:
             return self._between(start, self.size_bytes, self.end_offset)
-        known = bisect_right(self._boundaries, limit, key=lambda boundary: boundary.position) - 1
-        end_offset, end = self._boundaries[known]
+        # The search for the end begins at the last indexed boundary within the limit.
+        boundary_index = (
+            bisect_right(self._boundaries, limit, key=lambda boundary: boundary.position) - 1
+        )
+        end_offset, end = self._boundaries[boundary_index]
         if end < start:
             end_offset, end = fetch_offset, start
         for next_offset, next_end in self._walk(end):
@@ -80,12 +88,12 @@ class RecordRun:
         return self._between(start, end, end_offset)
 
     def _position_of(self, fetch_offset: int) -> int:
-        """Position of the first batch that ends after an offset."""
-        known = (
+        """Returns the position of the first batch with records at or after `fetch_offset`."""
+        boundary_index = (
             bisect_right(self._boundaries, fetch_offset, key=lambda boundary: boundary.end_offset)
             - 1
         )
-        position = self._boundaries[max(known, 0)].position
+        position = self._boundaries[max(boundary_index, 0)].position
         for end_offset, end in self._walk(position):
             if end_offset > fetch_offset:
                 break
@@ -93,24 +101,31 @@ class RecordRun:
         return position
 
     def _walk(self, position: int) -> Iterator[tuple[int, int]]:
-        """Next offset and end position of each batch, from a batch boundary."""
+        """Yields, for each batch from `position` on, the offset and the position that follow it.
+
+        `position` must be the start of a batch. Raises `CorruptRecordError` for an incomplete
+        batch.
+        """
         size_bytes, unpack = self.size_bytes, _HEADER.unpack_from
-        number = bisect_right(self._starts, position) - 1
+        piece_index = bisect_right(self._starts, position) - 1
         while position < size_bytes:
             if position + BATCH_HEADER_BYTES > size_bytes:
                 raise _malformed(position)
-            while position - self._starts[number] >= len(self._pieces[number]):
-                number += 1
-            piece, at = self._pieces[number], position - self._starts[number]
-            if at + _HEADER.size > len(piece):
+            while position - self._starts[piece_index] >= len(self._pieces[piece_index]):
+                piece_index += 1
+            piece, position_in_piece = (
+                self._pieces[piece_index],
+                position - self._starts[piece_index],
+            )
+            if position_in_piece + _HEADER.size > len(piece):
                 piece = b"".join(self._cut(position, position + _HEADER.size))
-                at = 0
-            base_offset, length, attributes, delta = unpack(piece, at)
+                position_in_piece = 0
+            base_offset, length, attributes, last_offset_delta = unpack(piece, position_in_piece)
             self._attributes |= attributes
             end = position + LOG_OVERHEAD_BYTES + length
             if length < BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES or end > size_bytes:
                 raise _malformed(position)
-            yield base_offset + delta + 1, end
+            yield base_offset + last_offset_delta + 1, end
             position = end
 
     def _between(self, start: int, end: int, end_offset: int) -> RunPart:
@@ -122,17 +137,22 @@ class RecordRun:
         )
 
     def _cut(self, start: int, end: int) -> Iterator[Piece]:
-        number = bisect_right(self._starts, start) - 1
+        """Yields the bytes between two positions, as pieces or views of pieces."""
+        piece_index = bisect_right(self._starts, start) - 1
         while start < end:
-            piece, at = self._pieces[number], start - self._starts[number]
-            size_bytes = min(len(piece) - at, end - start)
-            yield piece if size_bytes == len(piece) else memoryview(piece)[at : at + size_bytes]
+            piece, position_in_piece = self._pieces[piece_index], start - self._starts[piece_index]
+            size_bytes = min(len(piece) - position_in_piece, end - start)
+            yield (
+                piece
+                if size_bytes == len(piece)
+                else memoryview(piece)[position_in_piece : position_in_piece + size_bytes]
+            )
             start += size_bytes
-            number += 1
+            piece_index += 1
 
 
 def starts_with_empty_batch(pieces: Sequence[Piece]) -> bool:
-    """Whether compaction left only the header of the first of some whole batches."""
+    """Returns whether the first batch in the pieces is only a header, as compaction may leave it."""
     head = b""
     for piece in pieces:
         head += piece[: _HEADER.size]

@@ -1,4 +1,8 @@
-"""Remote log access for request handlers."""
+"""Remote log access for request handlers.
+
+An *empty batch* is a header whose records compaction has removed. A *gap* in `log.losses` is a
+range of offsets whose records are lost; once an operator has *accepted* it, consumers may pass it.
+"""
 
 import asyncio
 from bisect import bisect_right
@@ -80,33 +84,36 @@ class TieredRemoteLog:
         self._listings = CallLimit(_MAX_LISTINGS, max_wait_s=_MAX_WAIT_S)
         self._start_writes = CallLimit(_MAX_START_WRITES, max_wait_s=_MAX_WAIT_S)
         # The last empty batch passed from a leader epoch's offset. The retry of an expired fetch resumes there.
-        self._passed: LRUCache[tuple[TopicIdPartition, int, int, FetchIsolation], RecordBatch] = (
-            LRUCache(_REMEMBERED_SCANS)
-        )
+        self._last_skipped: LRUCache[
+            tuple[TopicIdPartition, int, int, FetchIsolation], RecordBatch
+        ] = LRUCache(_REMEMBERED_SCANS)
 
     async def read(self, request: RemoteReadRequest) -> RemoteRead:
-        """Read remote records. If the caller is cancelled, the read continues and fills the cache.
+        """Reads remote records. If the caller is cancelled, the read continues and fills the cache.
 
-        As in the local log, empty batches at the start are skipped unless no records follow. An
-        accepted gap reads as a filler.
+        As in the local log, empty batches at the start are skipped unless no records follow. In an
+        accepted gap, the result is a *filler*: a control batch that moves the consumer past the
+        lost offsets.
 
         Raises:
-            QuotaExceededError: queue full or quota spent; `retry_after_ms` is the throttle time.
-            UnavailableError: manager, metadata or store is unavailable.
-            OffsetOutOfRangeError, RemoteResourceNotFoundError: the records do not exist or were
+            QuotaExceededError: The queue is full or the quota is spent; `retry_after_ms` is the
+                throttle time.
+            UnavailableError: The manager, metadata or the store is unavailable.
+            OffsetOutOfRangeError, RemoteResourceNotFoundError: The records do not exist or were
                 deleted.
         """
         log = request.log
         try:
             return await self._read_records(request)
         except (OffsetOutOfRangeError, RemoteResourceNotFoundError, CorruptDataError) as error:
-            # The read may have passed the end of a segment that compaction had emptied.
+            # The read may have passed the end of a segment that compaction had emptied, so the
+            # offset that failed can be above the fetch offset.
             is_unlisted = isinstance(error, OffsetOutOfRangeError)
             offset = int(error.metadata.get("offset", -1)) if is_unlisted else -1
             offset = max(offset, request.fetch_offset)
             # Until the loss is accepted the object may arrive, and a consumer that had passed it would not return.
             if (gap := log.losses.gap_at(offset)) is None or not gap.accepted:
-                if not is_unlisted:  # the audit reports those
+                if not is_unlisted:  # The audit reports offsets that metadata does not list.
                     log.losses.note_unreadable(offset, error.message)
                 raise
         end = min(gap.end_offset, log.local_log_start_offset)
@@ -120,59 +127,68 @@ class TieredRemoteLog:
         )
 
     async def _read_records(self, request: RemoteReadRequest) -> RemoteRead:
-        log, committed = request.log, request.isolation is FetchIsolation.TXN_COMMITTED
+        """Returns the first remote records at or after the fetch offset, skipping empty batches.
+
+        For read_committed, the records end at the last stable offset and come with their aborted
+        transactions. If no remote records are left, the start of the local log is read instead.
+        """
+        log, is_read_committed = request.log, request.isolation is FetchIsolation.TXN_COMMITTED
         key = (
             log.topic_id_partition,
             request.leader_epoch,
             request.fetch_offset,
             request.isolation,
         )
-        empty = self._passed.get(key)
-        while empty is None or empty.next_offset < log.local_log_start_offset:
+        last_empty = self._last_skipped.get(key)
+        while last_empty is None or last_empty.next_offset < log.local_log_start_offset:
             stable_offset = log.last_stable_offset
-            read = await self._read_settled(request if empty is None else _scan(request, empty))
+            read = await self._read_consistent(
+                request if last_empty is None else _request_after(request, last_empty)
+            )
             if read.plan.segment is None:
                 break
             pieces, start = read.part.pieces, request.fetch_offset
-            if committed and read.part.end_offset > stable_offset:
+            if is_read_committed and read.part.end_offset > stable_offset:
                 # Only decided records are copied, but a log that resumed from the store can have lost their markers.
                 pieces = await pieces_until(pieces, stable_offset - 1)
                 if not pieces:
-                    return _without_records(request, empty)
+                    return _without_records(request, last_empty)
             if starts_with_empty_batch(pieces):
-                empty, pieces = _split_after_empty_batches(pieces)
-                self._passed[key] = empty
+                last_empty, pieces = _split_after_empty_batches(pieces)
+                self._last_skipped[key] = last_empty
                 if not pieces:
                     continue
-            if empty is not None:
-                start = empty.next_offset
+            if last_empty is not None:
+                # A read after skipped batches may be larger than the fetch asked for, so it is cut.
+                start = last_empty.next_offset
                 run = RecordRun(start, pieces)
                 pieces = run.part(
                     start, request.max_bytes, min_one_batch=request.min_one_batch
                 ).pieces
-            aborted = _aborted(log, start, read) if committed else None
+            aborted = _aborted(log, start, read) if is_read_committed else None
             if aborted is not None and read.part.may_have_transactions and self._outcomes:
                 hidden = await self._outcomes.hidden(log, read.plan.segment)
-                begun = (
+                hidden_in_part = (
                     transaction
                     for transaction in hidden
                     if transaction.first_offset < read.part.end_offset
                 )
-                aborted = distinct_transactions([*aborted, *begun])
+                aborted = distinct_transactions([*aborted, *hidden_in_part])
             log.losses.note_read(range(request.fetch_offset, read.part.end_offset))
             return RemoteRead(records=_chain(pieces), aborted_transactions=aborted)
-        return await _read_after_gap(request, empty)
+        return await _read_after_gap(request, last_empty)
 
     def is_stalled(self, request: RemoteReadRequest) -> bool:
         """Whether reads have stalled for so long that a timed-out read should return an error."""
         return self._stall_detector.is_stalled(request.log.topic_id_partition)
 
-    async def _read_settled(self, request: RemoteReadRequest) -> ReadRecords:
-        """Reads until the remote result and the local log together are complete.
+    async def _read_consistent(self, request: RemoteReadRequest) -> ReadRecords:
+        """Reads remote records, and repeats the read if the local log start moved meanwhile.
 
-        The remote read finds the aborted transactions, and the record after a gap, below the local
-        log. The local log is searched afterwards. If its start has moved in between, something
-        could be missed, so the read is repeated.
+        The remote read looks for aborted transactions, and for the next record after missing
+        offsets, only below the local log, which is searched afterwards. A segment that leaves the
+        local log in between would be missed by both. A read_uncommitted read that found a segment
+        needs no repeat.
         """
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
         while True:
@@ -184,27 +200,28 @@ class TieredRemoteLog:
                 return read
 
     async def _read(self, request: RemoteReadRequest) -> ReadRecords:
-        """Reads in the offset's leader epoch, and then in the next, whose start is a guess if the
-        lineage was restored without a segment.
+        """Reads in the fetch offset's leader epoch. If no segment matches, it tries the next epoch.
 
-        An epoch has one start, so a segment that has an earlier offset in it is of the same
-        lineage.
+        The next epoch's start is only a guess if the lineage was restored without a segment, so the
+        retry moves that start back to the fetch offset. This is safe because an epoch has only one
+        true start: a segment that has an earlier offset in that epoch is of the same lineage.
         """
         epochs, offset = request.log.leader_epochs, request.fetch_offset
         try:
             return await self._read_in(request, epochs)
         except OffsetOutOfRangeError as error:
             entries = list(epochs.entries)
-            number = bisect_right(entries, offset, key=lambda entry: entry.start_offset)
-            if number == len(entries):
+            next_index = bisect_right(entries, offset, key=lambda entry: entry.start_offset)
+            if next_index == len(entries):
                 raise
-            entries[number] = LeaderEpochEntry(entries[number].epoch, offset)
+            entries[next_index] = LeaderEpochEntry(entries[next_index].epoch, offset)
             try:
                 return await self._read_in(request, LeaderEpochCache(entries))
             except OffsetOutOfRangeError:
                 raise error from None
 
     async def _read_in(self, request: RemoteReadRequest, epochs: LeaderEpochCache) -> ReadRecords:
+        """Reads from the remote segments that match the given leader epochs."""
         epoch = epochs.epoch_for_offset(request.fetch_offset)
         committed = request.isolation is FetchIsolation.TXN_COMMITTED
         return await self._reads.read(
@@ -224,14 +241,19 @@ class TieredRemoteLog:
         )
 
     async def offset_for_timestamp(self, log: Log, timestamp_ms: int) -> TimestampAndOffset | None:
-        """First remote record at or after a time, below the local log; None: look locally, at once.
+        """Returns the first remote record at or after a time, among those below the local log.
 
-        Retries if segments left the local log during the lookup, since neither search would cover them.
+        None means that the caller must search the local log, at once, before its start moves.
         """
         async with self._searches:
             return await self._search(log, timestamp_ms)
 
     async def _search(self, log: Log, timestamp_ms: int) -> TimestampAndOffset | None:
+        """Asks the manager for the first remote record at or after a time.
+
+        It retries if nothing was found while segments left the local log, since neither this search
+        nor the local one would cover them.
+        """
         while True:
             local_log_start_offset = log.local_log_start_offset
             try:
@@ -262,6 +284,7 @@ class TieredRemoteLog:
                 log.losses.note_unreadable(max(segment.start_offset, start), cause)
 
     async def max_timestamps(self, log: Log) -> Sequence[int]:
+        """Returns the distinct largest timestamps of the segments below the local log, newest first."""
         assert self._metadata is not None
         async with self._listings:
             remote = await find_remote_part(self._metadata, log.topic_id_partition)
@@ -287,13 +310,13 @@ class TieredRemoteLog:
         self._announcer.log_start_raised(log.topic_id_partition, leader_epoch, log.log_start_offset)
 
 
-def _scan(request: RemoteReadRequest, empty: RecordBatch) -> RemoteReadRequest:
+def _request_after(request: RemoteReadRequest, empty: RecordBatch) -> RemoteReadRequest:
     max_bytes = max(request.max_bytes, _SCAN_BYTES)
     return replace(request, fetch_offset=empty.next_offset, max_bytes=max_bytes)
 
 
 def _split_after_empty_batches(pieces: Sequence[Piece]) -> tuple[RecordBatch, Sequence[Piece]]:
-    """A copy of the last of the leading empty batches, and what follows it."""
+    """Returns a copy of the last of the leading empty batches, and the pieces that follow it."""
     data = memoryview(b"".join(pieces))
     leading = list(
         takewhile(lambda batch: batch.size_bytes == BATCH_HEADER_BYTES, iter_batches(data))
@@ -303,9 +326,9 @@ def _split_after_empty_batches(pieces: Sequence[Piece]) -> tuple[RecordBatch, Se
 
 
 def _without_records(request: RemoteReadRequest, empty: RecordBatch | None) -> RemoteRead:
-    """Returns a read without records.
+    """Returns a result that has no records, but only the batch `empty` if it is given and fits.
 
-    Its last empty batch moves the consumer's position past the offsets that were read.
+    That batch moves the consumer's position past the offsets that were read.
     """
     records = b"" if empty is None else bytes(empty.data)
     return RemoteRead(
@@ -330,15 +353,16 @@ async def _read_after_gap(request: RemoteReadRequest, empty: RecordBatch | None)
 
 
 def _aborted(log: Log, start: int, read: ReadRecords) -> Sequence[AbortedTransaction]:
-    """Aborted transactions from remote segments and the local segments after them.
+    """Returns the aborted transactions that overlap the returned records, which begin at `start`.
 
-    The read may be of more than this part. A transaction that ended before the part is left out: a consumer
-    would take it for one that is still in progress, and skip what its producer wrote next.
+    They come from the read's plan, and from the local log, which may have later abort markers. The
+    plan may cover more than these records. A transaction that ended before them is left out: a
+    consumer would take it for one that is still in progress, and skip what its producer wrote next.
     """
     end = read.part.end_offset
     if not read.part.size_bytes:
         return []
-    # As in a plan, so that a transaction found in both places counts once.
+    # A plan's transactions have no last stable offset. Clearing it here makes duplicates equal.
     local = [
         replace(transaction, last_stable_offset=-1)
         for transaction in log.aborted_transactions(start, end)

@@ -49,7 +49,11 @@ class StallDetector:
             self._since_s.setdefault(key, self._now_s())
 
     def ended(self, topic_id_partition: TopicIdPartition, error: BaseException | None) -> None:
-        """Records the end of a read, successful or not."""
+        """Records the end of a read, with its error or None.
+
+        If the read got a response, the stall timers restart, or are removed if no other read is
+        running. A source cluster's refusal of a read replica counts as a response.
+        """
         answered = not isinstance(error, _NO_ANSWER) or replica_pause_s(error) is not None
         if answered and self.is_stalled(topic_id_partition):
             logger.info("remote_reads_answered_again", partition=str(topic_id_partition))

@@ -1,4 +1,9 @@
-"""Restores a log's end offset, leader epochs and producer state from remote storage (Kafka's TierStateMachine)."""
+"""Restores a log's end offset, leader epochs and producer state from remote storage (Kafka's TierStateMachine).
+
+A partition's *remote part* is its remote segments and its recorded log start. To *restart* a log is
+to empty it and continue it at a given offset. The `admit` callbacks run just before a log is
+changed, and raise to prevent the change.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -70,7 +75,10 @@ class LogRestoration:
     async def resume_after(
         self, remote: RemotePart, log: PartitionLog, admit: Callable[[], None]
     ) -> None:
-        """Continues a log after the last record of `final_remote_part`, unless it already extends further. Idempotent.
+        """Restarts a log after its last remote record, unless it already extends further. Idempotent.
+
+        `remote` is the result of `final_remote_part`. If the last segment is lost, the loss is
+        recorded and the log restarts without producer state.
 
         Raises:
             AquiferError: Remote storage failed; the log may be empty and must not be used.
@@ -78,7 +86,7 @@ class LogRestoration:
         if continues(log, remote):
             return
         tip = log.topic_id_partition
-        before = log.log_end_offset
+        previous_end_offset = log.log_end_offset
         try:
             await self._restart(log, remote, admit)
         except _LOST as error:
@@ -90,7 +98,7 @@ class LogRestoration:
         logger.warning(
             "log_restored_from_remote",
             partition=str(tip),
-            local_end_offset=before,
+            local_end_offset=previous_end_offset,
             restored_to=remote.end_offset,
             log_start_offset=log.log_start_offset,
             lost="an unknown number of records after the restored offset that were never copied",
@@ -99,7 +107,11 @@ class LogRestoration:
     async def bootstrap_follower(
         self, log: Log, *, offset: int, epoch: int, log_start_offset: int, admit: Callable[[], None]
     ) -> None:
-        """Implements `replication.follower.RemoteBootstrap`.
+        """Restarts a follower's log after `offset`, with the state that remote storage has there.
+
+        `epoch` is the leader epoch of that offset. If the segment ends later, the state at `offset`
+        is rebuilt. If the segment is lost, the log restarts without producer state. Implements
+        `replication.follower.RemoteBootstrap`.
 
         Raises:
             RemoteStorageUnavailableError: The segment is not listed, or remote storage is
@@ -174,16 +186,20 @@ class LogRestoration:
         )
 
     def _is_lost(self, log: Log, offset: int) -> bool:
-        """Whether to go on without an unlisted segment.
+        """Returns whether to treat an offset without a listed segment as lost, instead of waiting.
 
-        A coordinated partition takes writes whether or not this log waits.
+        It is lost if it lies in a recorded gap. The log of a coordinated partition does not wait
+        either, unless the metadata topic is in use, because the partition takes writes whether or
+        not this log waits.
         """
         may_wait = kind_of_log(log).is_replicated or self._metadata.uses_metadata_topic
         return not may_wait or log.losses.gap_at(offset) is not None
 
     async def _without_abandoned_start(self, remote: RemotePart, log: PartitionLog) -> RemotePart:
-        """Ignores a recorded log start above the log's end if the log has records of a later leader
-        than the one that recorded it.
+        """Returns `remote`, with the log's own start in place of a recorded start that is obsolete.
+
+        A recorded start is obsolete if it lies above the log's end, and the log has records of a
+        later leader than the one that recorded it.
         """
         last_epoch = log.last_record_epoch
         if last_epoch is None or (remote.recorded_start or 0) <= log.log_end_offset:
@@ -195,6 +211,11 @@ class LogRestoration:
         return replace(remote, recorded_start=log.log_start_offset)
 
     async def _restart(self, log: Log, remote: RemotePart, admit: Callable[[], None]) -> None:
+        """Restarts a log at the end of `remote`, with the last segment's leader epochs and producers.
+
+        If that segment's producer snapshot is missing or corrupt, the producers are rebuilt from
+        the batches.
+        """
         last = remote.last
         epochs: Sequence[LeaderEpochEntry] = ()
         snapshot: bytes | None = None
@@ -232,12 +253,10 @@ class LogRestoration:
 async def _restart_after_loss(
     log: Log, remote: RemotePart, end_offset: int, epoch: int, admit: Callable[[], None]
 ) -> None:
-    """Continues after a lost segment, whose last record was of `epoch`.
+    """Restarts a log at `end_offset`, after a lost segment whose last record was of `epoch`.
 
-    Metadata supplies the leader epochs.
-
-    The producers are unknown. That reveals no aborted record, because each earlier segment has the
-    outcomes of its transactions.
+    The leader epochs come from the metadata of the segments. The producer state starts empty. That
+    reveals no aborted record, because each earlier segment has the outcomes of its transactions.
     """
     start = min(remote.start_offset, end_offset)
     earlier = [segment for segment in remote.finished if segment.start_offset < end_offset]
@@ -247,6 +266,7 @@ async def _restart_after_loss(
         if entry.epoch <= epoch and entry.start_offset < end_offset
     ]
     if not epochs or epochs[-1].epoch < epoch:
+        # No segment names `epoch`, so its start is a guess.
         epochs.append(LeaderEpochEntry(epoch, end_offset - 1 if epochs else start))
     await log.restart_from_remote(
         end_offset,

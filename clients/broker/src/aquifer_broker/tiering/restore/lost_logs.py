@@ -29,10 +29,15 @@ _BACKOFF_MAX_S: Final = 5.0
 
 
 class LostLogs:
-    """Restores `HostedPartitions.awaited` and logs that lack leader epochs, retrying indefinitely.
+    """Restores awaited logs, and logs that lack leader epochs, retrying indefinitely.
 
-    An async context manager. A log that is new or lost nothing needs only metadata; restoration has its own
-    loop, so that those do not wait for the store.
+    An *awaited* log stays offline until it is *confirmed*, because remote storage may have records
+    that it has lost. One loop compares each awaited log with the remote metadata, and either
+    confirms it or adds it to `_lost`. A second loop restores those, so that new and intact logs do
+    not wait for the object store. `awaited.asked` notes that remote storage has been queried for a
+    log, successfully or not.
+
+    This is an async context manager.
     """
 
     def __init__(
@@ -101,6 +106,11 @@ class LostLogs:
             raise errors[0]
 
     async def _compare_one(self, awaited: AwaitedLog) -> None:
+        """Confirms an awaited log if remote storage has nothing to add, or queues it for restoration.
+
+        A leader above epoch 0 first fences older leaders, which makes the remote part final. Any
+        other log is confirmed only if the partition has no remote part at all.
+        """
         tip = awaited.topic_id_partition
         try:
             # In the first epoch there is no older leader to fence.
@@ -111,7 +121,8 @@ class LostLogs:
         except BaseException:
             self._partitions.awaited.asked(tip)
             raise
-        if self._needs_nothing(awaited.log, remote) if is_final else remote.is_empty:
+        is_intact = self._needs_nothing(awaited.log, remote) if is_final else remote.is_empty
+        if is_intact:
             await self._partitions.awaited.confirm(awaited)
             return
         if not continues(awaited.log, remote):
@@ -131,13 +142,21 @@ class LostLogs:
         return continues(log, remote) and not (tails and tails.may_have_one(log, remote.end_offset))
 
     async def _restore(self) -> None:
+        """Restores the lost logs that this broker leads, and completes missing leader epochs.
+
+        All logs are tried before the first error is raised.
+        """
         awaited = self._partitions.awaited
         self._lost.intersection_update(waiting.topic_id_partition for waiting in awaited.logs())
         errors = await self._for_each(
             [waiting for waiting in awaited.logs() if self._is_ready(waiting)], self._restore_one
         )
         errors += await self._for_each(
-            [e for e in self._partitions.tended() if isinstance(e, Replica) and _lacks_epochs(e)],
+            [
+                hosted
+                for hosted in self._partitions.tended()
+                if isinstance(hosted, Replica) and _lacks_epochs(hosted)
+            ],
             self._complete_one,
         )
         if errors:
@@ -147,6 +166,11 @@ class LostLogs:
         return awaited.is_leader and awaited.topic_id_partition in self._lost
 
     async def _restore_one(self, awaited: AwaitedLog) -> None:
+        """Continues a leader's log after its remote records, and brings it online.
+
+        Placeholders at its end whose WAL files a later leader has released are dropped first.
+        """
+
         def admit() -> None:
             if awaited not in self._partitions.awaited.logs():
                 raise NotLeaderError(

@@ -1,5 +1,8 @@
-"""Drops placeholders that a later leader gave up, from a log that leads after all (rule W7 of
-docs/internals/wal.md).
+"""Drops placeholders that a later leader gave up, from a log that leads after all.
+
+A *placeholder* is a log entry that says where a batch is in a WAL file. A partition *pins* the
+files that it needs in the *catalog* of WAL files, and *releases* them to allow their deletion. Only
+files at or below the *WAL floor* are deleted. See rule W7 of docs/internals/wal.md.
 """
 
 import asyncio
@@ -24,8 +27,7 @@ _Pins = Mapping[WalFileId, tuple[TopicIdPartition, ...]]
 
 
 class ReleasedTails:
-    """Truncates the placeholders that were never committed, with which a replica that missed a
-    leader change may end.
+    """Truncates uncommitted placeholders at the end of a replica that missed a leader change.
 
     The later leader has released their files. Committing them now would leave offsets that can be
     neither read nor tiered.
@@ -45,12 +47,12 @@ class ReleasedTails:
     async def drop(
         self, log: PartitionLog, remote_end_offset: int, admit: Callable[[], None]
     ) -> None:
-        """Truncates the released placeholders at the log's end that are neither remote nor known to
-        be committed. Idempotent.
+        """Truncates the placeholders at the log's end whose WAL files were released. Idempotent.
 
-        It stops at the last placeholder whose file is pinned for the partition or, if the catalog
-        lacks it, exists. A file before that may have been lost instead of released, and after a
-        crash the high watermark is too old to tell.
+        Only placeholders that are neither remote nor known to be committed qualify. Going
+        backwards, it stops at the first whose file is still kept: pinned for the partition or, if
+        the catalog lacks the file, present in the store. An earlier file may have been lost instead
+        of released, and after a crash the high watermark is too old to tell.
 
         Raises:
             AquiferError, TimeoutError: The catalog or the store is unavailable; nothing was
@@ -58,33 +60,37 @@ class ReleasedTails:
         """
         if not (suspects := list(self._suspects(log, remote_end_offset))):
             return
-        pins, released, end = await self._pins(), set[WalFileId](), None
+        pins, released, earliest_released = await self._pins(), set[WalFileId](), None
         for offset, file in suspects:
             if file not in released and await self._is_kept(file, log.topic_id_partition, pins):
                 break
             released.add(file)
-            end = offset, file
-        if end is not None:
+            earliest_released = offset, file
+        if earliest_released is not None:
             logger.warning(
                 "released_placeholders_dropped",
                 partition=str(log.topic_id_partition),
-                offset=end[0],
+                offset=earliest_released[0],
                 log_end_offset=log.log_end_offset,
-                file=str(end[1]),
+                file=str(earliest_released[1]),
             )
-            await log.truncate_to(end[0], admit=admit)
+            await log.truncate_to(earliest_released[0], admit=admit)
 
     def _suspects(
         self, log: PartitionLog, remote_end_offset: int
     ) -> Iterator[tuple[int, WalFileId]]:
-        """Yields placeholders from the log's end backwards, until a record cannot have been released."""
+        """Yields the offset and WAL file of each placeholder that may be released, newest first.
+
+        It stops at a record that is committed, remote or on the disk, or whose file is above the
+        floor.
+        """
         start, end = max(log.high_watermark, remote_end_offset), log.log_end_offset
         later = (segment for segment in log.diskless.segments if segment.end_offset > start)
         for segment in sorted(later, key=lambda segment: -segment.base_offset):
             if segment.end_offset < end:
                 return  # The records that follow are on the disk.
-            for number in reversed(range(len(segment.files))):
-                offset, file = segment.offsets[number], segment.files[number]
+            for index in reversed(range(len(segment.files))):
+                offset, file = segment.offsets[index], segment.files[index]
                 if offset < start or (file is not None and file.epoch > self._view.wal_floor):
                     return
                 if file is not None:
@@ -96,10 +102,12 @@ class ReleasedTails:
         return partition in pins[file] if file in pins else await self._exists(file)
 
     async def _pins(self) -> _Pins:
-        """Lists the partitions that pin each WAL file.
+        """Returns the partitions that pin each WAL file.
 
         Concurrent callers share a listing, but only one that began after their call.
         """
+        # Callers that arrive before the next listing begins get the same list. The first of them
+        # to hold the lock puts the result in it.
         shared = self._next_pins
         async with self._listing:
             if not shared:

@@ -1,4 +1,8 @@
-"""Looks up the remote state of a partition whose local log lost files."""
+"""Looks up the remote state of a partition whose local log lost files.
+
+A *lineage* is a list of leader epochs with their start offsets. Each segment is stored with its
+leader's *checkpoint* of that list, and its metadata names the epochs of its own records.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -93,7 +97,10 @@ async def fetch_leader_epochs(
     last: RemoteLogSegmentMetadata,
     finished: Iterable[RemoteLogSegmentMetadata],
 ) -> Sequence[LeaderEpochEntry]:
-    """The lineage up to the end of a segment: its stored checkpoint, extended with the epochs of older segments.
+    """Returns the lineage up to the end of the segment `last`.
+
+    It is the segment's stored checkpoint, extended backwards with the epochs that the metadata of
+    `finished` names. If the checkpoint is missing or corrupt, only those epochs are returned.
 
     Raises:
         RemoteStorageUnavailableError: There was no response in time.
@@ -130,10 +137,14 @@ async def fetch_lineage(
     last: RemoteLogSegmentMetadata,
     log_start_offset: int,
 ) -> Sequence[LeaderEpochEntry]:
-    """The lineage from a log start up to the end of a segment. Raises as `fetch_leader_epochs`.
+    """Returns the lineage from `log_start_offset` up to the end of the segment `last`.
 
-    The older segments are listed only if the segment's leader had forgotten their epochs, as before
-    a rebuild set the start back.
+    Older segments are listed only if the segment's checkpoint does not reach back to that start,
+    which happens when a rebuild has set the start back.
+
+    Raises:
+        RemoteStorageUnavailableError: There was no response in time.
+        RemoteResourceNotFoundError: The segment does not exist.
     """
     epochs = await fetch_leader_epochs(storage, last, [last])
     if epochs[0].start_offset <= log_start_offset:
@@ -146,7 +157,7 @@ async def fetch_lineage(
 async def fetch_producer_snapshot(
     storage: RemoteStorageManager, last: RemoteLogSegmentMetadata
 ) -> bytes | None:
-    """Producers as of the end of a segment; None: none were stored.
+    """Returns the producer snapshot at the end of a segment, or None if none was stored.
 
     Raises:
         RemoteStorageUnavailableError: There was no response in time.
@@ -158,6 +169,7 @@ async def fetch_producer_snapshot(
 async def _fetch(
     storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata, index_type: IndexType
 ) -> bytes | None:
+    """Returns one index of a segment, or None if the segment was stored without it."""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             return await storage.fetch_index(segment, index_type)

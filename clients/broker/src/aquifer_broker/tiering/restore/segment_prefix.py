@@ -87,7 +87,11 @@ class SegmentPrefix:
         epochs: LeaderEpochCache,
         log_start_offset: int,
     ) -> ProducerState:
-        """The producers after `last_offset`, without the segment's own snapshot. Raises as `restart`."""
+        """Rebuilds the producer state after `last_offset`, without using the segment's own snapshot.
+
+        Raises:
+            AquiferError: Remote storage failed or did not respond in time.
+        """
         try:
             producers, parts = await self._base(
                 _Part(segment, last_offset), epochs, log_start_offset
@@ -104,32 +108,38 @@ class SegmentPrefix:
     async def _base(
         self, last: _Part, epochs: LeaderEpochCache, log_start_offset: int
     ) -> tuple[ProducerState, list[_Part]]:
-        """The newest snapshot that lies wholly in the lineage, and the parts of segments after it, oldest first."""
+        """Returns the producer state to start from, and the parts to replay on it, oldest first.
+
+        It walks back from `last` to the newest segment that lies wholly in the lineage and has a
+        snapshot. The state is empty if it first reaches the log start, an unlisted offset, or the
+        limit `_MAX_REPLAY_MS`.
+        """
         parts = [last]
         while (offset := parts[0].segment.start_offset - 1) >= log_start_offset:
             epoch = epochs.epoch_for_offset(offset)
             if epoch is None:
                 break
             async with asyncio.timeout(_CALL_TIMEOUT_S):
-                before = await self._metadata.remote_log_segment_metadata(
+                previous = await self._metadata.remote_log_segment_metadata(
                     last.segment.topic_id_partition, epoch, offset
                 )
-            if before is None:
+            if previous is None:
                 break
-            if before.end_offset <= min(
-                readable_until(before, epochs.entries, offset), last.last_offset
+            if previous.end_offset <= min(
+                readable_until(previous, epochs.entries, offset), last.last_offset
             ):
-                if (producers := await self._snapshot_of(before)) is not None:
+                if (producers := await self._snapshot_of(previous)) is not None:
                     return producers, parts
-                if before.max_timestamp_ms < parts[-1].segment.max_timestamp_ms - _MAX_REPLAY_MS:
+                if previous.max_timestamp_ms < parts[-1].segment.max_timestamp_ms - _MAX_REPLAY_MS:
                     break
-            parts.insert(0, _Part(before, offset))
+            parts.insert(0, _Part(previous, offset))
         return ProducerState(parts[0].segment.start_offset), parts
 
     async def _snapshot_of(self, segment: RemoteLogSegmentMetadata) -> ProducerState | None:
         """Returns the producer state at the end of a segment, or None if it has no usable snapshot.
 
-        That of a lost segment is empty: a retried batch may be duplicated, but the follower can start.
+        For a lost segment the state is empty: a retried batch may then be duplicated, but the
+        follower can start.
         """
         try:
             snapshot = await fetch_producer_snapshot(self._storage, segment)
@@ -147,6 +157,7 @@ class SegmentPrefix:
         return None
 
     async def _replay(self, producers: ProducerState, parts: Sequence[_Part]) -> None:
+        """Applies the batches of the parts to `producers`, from where that state ends."""
         for segment, last_offset in parts:
             while (offset := max(producers.map_end_offset, segment.start_offset)) <= last_offset:
                 async with asyncio.timeout(_CALL_TIMEOUT_S):
