@@ -1,4 +1,9 @@
-"""Gathers everything that `aquifer status` and the console's overview show about health."""
+"""Gathers everything that `aquifer status` and the console's overview show about health.
+
+The checks fill in one `Health`. The `ServiceWatch` has the probed state of each service's replicas,
+and abandons a check whose store or database hangs. The *roster* has what the replicas report to the
+metadata service. The *nodes* are Aquifer's own brokers, as opposed to Apache Kafka's.
+"""
 
 import asyncio
 from collections.abc import Iterable, Sequence
@@ -95,7 +100,11 @@ class Health:
 
 
 async def read_health(session: Session) -> Health:
-    """Runs all checks, even on an outdated database. Whatever cannot be read becomes a finding."""
+    """Runs all checks, even on an outdated database. Whatever cannot be read becomes a finding.
+
+    If the cluster cannot be read, the partial results are dropped, except the findings and what is
+    known about the services.
+    """
     with despite_outdated_database():
         watch = await ServiceWatch.begin(session)
     health = Health(services=(), findings=[])
@@ -110,14 +119,19 @@ async def read_health(session: Session) -> Health:
             roster=health.roster,
         )
     health.services = _own_services(watch, health)
-    probed = {
+    # The probes already have a finding for these, so the roster's would be a duplicate.
+    unreachable_coordinators = {
         f"coordinator at {row.address}"
         for row in health.journal.coordinators
         if row.state is processes.State.UNREACHABLE
     }
-    reported = (finding for finding in health.roster.findings if finding.subject not in probed)
+    roster_only = (
+        finding
+        for finding in health.roster.findings
+        if finding.subject not in unreachable_coordinators
+    )
     health.findings = errors_first(
-        [*processes.service_findings(health.services), *reported, *health.findings]
+        [*processes.service_findings(health.services), *roster_only, *health.findings]
     )
     return health
 
@@ -131,7 +145,11 @@ def _own_services(watch: ServiceWatch, health: Health) -> Sequence[processes.Ser
 
 
 async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
-    """Fills in all but the services and their findings."""
+    """Checks the database, the brokers and the partitions, and stores the results in `health`.
+
+    The caller adds the services and their findings. If the database has an error, it is not
+    trusted, and the audits and the checks of the trash, conversions and links are skipped.
+    """
     session = watch.session
     with despite_outdated_database():
         snapshot = await session.metadata.snapshot()
@@ -140,17 +158,19 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
         if health.read_replica is not None:
             await _check_read_replica(watch, snapshot, health, health.read_replica)
             return
-        of_database, health.durability = await check_database(session, snapshot)
+        database_findings, health.durability = await check_database(session, snapshot)
         await watch.sample_stores()
     health.has_nodes = has_broker_nodes(snapshot)
-    if not health.has_nodes and not any(finding.is_error for finding in of_database):
+    if not health.has_nodes and not any(finding.is_error for finding in database_findings):
         with suppress(AquiferError):  # An outage has its own finding.
-            of_database += await watch.unless_silent(Role.STORAGE, lost_segment_findings(session))
-    health.findings += of_database
-    is_trusted = not any(finding.is_error for finding in of_database)
+            database_findings += await watch.unless_silent(
+                Role.STORAGE, lost_segment_findings(session)
+            )
+    health.findings += database_findings
+    is_trusted = not any(finding.is_error for finding in database_findings)
 
     async def audit_nodes() -> Audit:
-        # The manager is refused by a database that needs a rebuild.
+        # A database that needs a rebuild refuses the manager, which runs the audit.
         if not snapshot.hosted_topics or not is_trusted:
             return Audit()
         try:
@@ -158,33 +178,36 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
         except AquiferError as error:
             return Audit(findings=[processes.failed_check("audit", Role.STORAGE, error)])
 
-    of_nodes, (clusters, of_kafka), managed = await asyncio.gather(
+    nodes_audit, (clusters, kafka_audit), managed = await asyncio.gather(
         audit_nodes(),
-        _apache(session, snapshot, audits=is_trusted),
+        _read_and_audit_apache(session, snapshot, audits=is_trusted),
         _observe(watch, snapshot, health),
     )
-    health.audit = joined(of_nodes, of_kafka)
+    health.audit = joined(nodes_audit, kafka_audit)
     health.kafka_clusters = [view for view in clusters.of_kafka if view.snapshot.brokers]
     health.notices = clusters.apache.unknown_notices
-    rows = [row for view in clusters.of_kafka for row in await view.tiering_states()]
+    kafka_partitions = [row for view in clusters.of_kafka for row in await view.tiering_states()]
     if managed is not None:
-        health.tiering = tiering_totals(Listing([*managed.rows, *rows], managed.total + len(rows)))
+        health.tiering = tiering_totals(
+            Listing([*managed.rows, *kafka_partitions], managed.total + len(kafka_partitions))
+        )
     if clusters.apache.unknown_notices:
-        # Only Aquifer's metadata manager reports lag and failures.
+        # Some topics use another metadata manager than Aquifer's, and only Aquifer's reports lag
+        # and failures. So those totals are left unknown.
         health.tiering = TieringTotals(
             managed_partitions=health.tiering.managed_partitions,
             paused_partitions=health.tiering.paused_partitions,
         )
-    # Kafka's own settings can hold copies back.
-    copying = (row for row in rows if not row.state.paused)
-    due = [row for row in copying if row.failing_task or not row.is_copy_delayed]
+    # Lag is no fault where Kafka's own settings pause or delay the copies.
+    copying = (row for row in kafka_partitions if not row.state.paused)
+    expected_to_copy = [row for row in copying if row.failing_task or not row.is_copy_delayed]
     health.partitions = _totals(clusters.views)
     health.trash = await read_trash_summary(session.metadata) if is_trusted else None
     health.findings = errors_first(
         [
             *health.findings,
             *apache_findings(clusters.apache, snapshot),
-            *tiering_findings(due),
+            *tiering_findings(expected_to_copy),
             *replicas.missing_log_findings(snapshot),
             *replicas.hidden_replica_findings(snapshot),
             *audit_hidden(snapshot).findings,
@@ -208,7 +231,10 @@ async def _check_roster(watch: ServiceWatch, health: Health) -> None:
 async def _check_read_replica(
     watch: ServiceWatch, snapshot: Snapshot, health: Health, replica: ReadReplicaState
 ) -> None:
-    """Checks a read replica's database and brokers. Those check the source's services."""
+    """Checks a read replica's database and brokers, and stores the results in `health`.
+
+    The source cluster's services are checked by the replica's brokers, whose findings are included.
+    """
     session = watch.session
     health.brokers = await in_parallel(
         processes.broker_row(session, broker) for broker in snapshot.brokers
@@ -216,11 +242,12 @@ async def _check_read_replica(
     health.unhealthy = replicas.unhealthy_partitions(snapshot)
     health.partitions = _totals([NodeView(session, snapshot)])
     serving = {service.address for service in watch.states if service.is_serving}
-    of_database, _ = await check_database(session, snapshot)  # It acknowledges no records.
+    # The database's durability does not matter, because a read replica acknowledges no records.
+    database_findings, _ = await check_database(session, snapshot)
     health.findings = errors_first(
         [
             *health.findings,
-            *of_database,
+            *database_findings,
             *([] if health.brokers else [_NO_BROKER]),
             *processes.broker_findings(health.brokers),
             *await clock_findings(session, serving),
@@ -232,10 +259,13 @@ async def _check_read_replica(
     )
 
 
-async def _apache(session: Session, snapshot: Snapshot, *, audits: bool) -> tuple[Clusters, Audit]:
-    """Reads and audits Apache Kafka's clusters, and checks the retention of all topics.
+async def _read_and_audit_apache(
+    session: Session, snapshot: Snapshot, *, audits: bool
+) -> tuple[Clusters, Audit]:
+    """Reads Apache Kafka's clusters, and returns them with their audit.
 
-    A failure is a finding of the audit.
+    With `audits`, it audits their offsets, and looks for stuck retention in all topics, including
+    the broker nodes'. Otherwise the audit is empty. A failure becomes a finding of the audit.
     """
     clusters = Clusters(session, snapshot)
     try:
@@ -251,7 +281,10 @@ async def _apache(session: Session, snapshot: Snapshot, *, audits: bool) -> tupl
 
 
 async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> Listing | None:
-    """Checks the broker nodes. Returns the managers' partitions, unless the managers cannot be asked."""
+    """Checks the broker nodes with their coordinators, tiering and clients, and updates `health`.
+
+    Returns the managers' partitions, or None if the managers cannot be asked.
+    """
     session, services = watch.session, _own_services(watch, health)
     serving = {service.address for service in services if service.is_serving}
     has_managers = all(service.state is not processes.State.NOT_NEEDED for service in services)
@@ -292,6 +325,7 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
         replicas.replica_findings(health.unhealthy),
         replicas.move_findings(health.moves),
         wal,
+        # No producer is to blame for falling behind while the cluster has a bottleneck.
         () if health.roster.has_bottleneck else producers,
         consumers,
         sign_in,
@@ -316,6 +350,7 @@ async def _links(session: Session) -> list[Finding]:
 async def _tiering(
     session: Session, snapshot: Snapshot, *, has_managers: bool
 ) -> tuple[Listing | None, Iterable[Finding]]:
+    """Returns the managers' brief listing of partitions, or None if that fails, and the findings."""
     try:
         listing = await read_briefly(session) if has_managers else Listing([], 0)
     except AquiferError as error:
@@ -324,6 +359,11 @@ async def _tiering(
 
 
 def _totals(views: Sequence[ClusterView]) -> PartitionTotals:
+    """Counts the topics and partitions of all clusters, without topics that no cluster has claimed.
+
+    A partition can count as under-replicated only if its topic's settings, and so its ISR, are
+    known.
+    """
     owned = [view for view in views if view.kafka_cluster_id != ""]
     topics = [(view, topic) for view in owned for topic in view.snapshot.topics]
     with_isr = (topic.partitions for view, topic in topics if view.knows_settings(topic))

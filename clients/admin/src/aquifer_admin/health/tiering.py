@@ -55,9 +55,14 @@ def tiering_totals(listing: Listing) -> TieringTotals:
 def tiering_findings(
     partitions: Sequence[ManagedPartition], hidden_ids: Container[str] = ()
 ) -> Iterator[Finding]:
-    """Yields one finding each for the partitions that fail, cannot be rewritten, are paused and are overdue."""
+    """Yields up to four findings: for failing rewrites, other failing tasks, pauses, and overdue copies.
+
+    `hidden_ids` are the ids of the topics in the trash, for which a suggested command needs
+    `--topic-id`.
+    """
 
     def target(row: ManagedPartition, *, with_number: bool = False) -> str:
+        """Returns the command-line arguments that name the row's topic, or also its partition."""
         topic_id = row.state.topic_id_partition.topic_id
         options = f"--topic-id={topic_id}" if topic_id in hidden_ids else ""
         return shell_arguments(*row.name[: 1 + with_number], options=options)
@@ -83,7 +88,8 @@ def tiering_findings(
             (row.name for row, _ in failures),
         )
     if paused := [row for row in partitions if row.state.paused]:
-        # Resuming a topic does not end the pause of one of its partitions.
+        # If the partition has a pause of its own, the command must name it, because resuming the
+        # topic would not end that pause.
         is_own = any(pause.HasField("partition") for pause in paused[0].state.pauses)
         yield FindingCode.TIERING_PAUSED.found(
             "tiering",
@@ -101,16 +107,17 @@ def tiering_findings(
 
 
 async def read_wal_findings(session: Session) -> list[Finding]:
-    """Checks what keeps WAL files.
+    """Returns findings about the pins that keep WAL files for too long.
 
-    The pins of coordinated partitions are costly to list, so that is done only if one is overdue.
+    The pins of coordinated partitions are costly to list, so they are read only if a WAL epoch that
+    is still in use is overdue. An epoch's number is its start time in milliseconds.
     """
     try:
         pins = await leader_pins(session)
-        use = await GrpcJournalStore(session.metadata.channel).epoch_use()
+        epoch_use = await GrpcJournalStore(session.metadata.channel).epoch_use()
         # A range from epoch 0 stands for an unconfirmed recovery, which has its own finding.
-        if use is not None and any(
-            0 < first < use.floor - _WAL_OVERDUE_MS for first, _ in use.used
+        if epoch_use is not None and any(
+            0 < first_epoch < epoch_use.floor - _WAL_OVERDUE_MS for first_epoch, _ in epoch_use.used
         ):
             pins += await coordinated_pins(session)
     except AquiferError as error:

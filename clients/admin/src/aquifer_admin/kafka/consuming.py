@@ -1,4 +1,7 @@
-"""Reads partitions with librdkafka's consumer, without joining a group."""
+"""Reads partitions of one topic with librdkafka's consumer, without joining a group.
+
+A partition's *position* is the next offset to read from it.
+"""
 
 import asyncio
 import time
@@ -72,10 +75,15 @@ async def find_ranges(
     committed: bool,
     notify: Callable[[str], None],
 ) -> dict[int, range]:
-    """The offsets from the start to the log end, by partition.
+    """Returns the offsets to read in each partition, from `start` to the log end, by partition number.
+
+    A start below the log start is moved up to it. With `committed`, the ranges end at the last
+    stable offset. `notify` gets a warning if deleted records are skipped, or if an open transaction
+    holds records back.
 
     Raises:
-        OffsetOutOfRangeError: the offset is past the end of every partition, or a group's is past its end.
+        OffsetOutOfRangeError: the start offset is past the end of every partition, or a group's
+            offset is past the end of its partition.
     """
     keys = topic.partitions(partitions)
 
@@ -83,48 +91,66 @@ async def find_ranges(
         found = whole(await cluster.offsets(keys, timestamp_ms, committed=stable))
         return {number: offset for (_, number), offset in found.items()}
 
-    firsts, highest = await offsets(EARLIEST), await offsets(LATEST, stable=False)
-    ends = await offsets(LATEST) if committed else highest
-    if held := [number for number, end in ends.items() if end < highest[number]]:
+    log_starts, high_watermarks = await offsets(EARLIEST), await offsets(LATEST, stable=False)
+    ends = await offsets(LATEST) if committed else high_watermarks
+    if held_back := [number for number, end in ends.items() if end < high_watermarks[number]]:
         notify(
-            f"an open transaction holds back {topic.name}-{held[0]} from offset {ends[held[0]]}"
-            f"{_others(held)}; --uncommitted reads past it"
+            f"an open transaction holds back {topic.name}-{held_back[0]} from offset {ends[held_back[0]]}"
+            f"{_others(held_back)}; --uncommitted reads past it"
         )
-    wanted = firsts | {number: at for number, at in start.resumed.items() if number in ends}
+    starts = log_starts | {
+        number: start_offset for number, start_offset in start.resumed.items() if number in ends
+    }
     if start.timestamp_ms == LATEST:
-        wanted = ends
+        starts = ends
     elif start.timestamp_ms is not None:
         found = await offsets(start.timestamp_ms)
-        wanted = {number: ends[number] if at < 0 else at for number, at in found.items()}
+        starts = {
+            number: ends[number] if start_offset < 0 else start_offset
+            for number, start_offset in found.items()
+        }
     elif start.offset is not None and start.offset < 0:
-        wanted = {number: max(firsts[number], end + start.offset) for number, end in ends.items()}
+        starts = {
+            number: max(log_starts[number], end + start.offset) for number, end in ends.items()
+        }
     elif start.offset is not None:
-        if start.offset > (log_end := max(highest.values())):
+        if start.offset > (log_end := max(high_watermarks.values())):
             raise OffsetOutOfRangeError(
                 f"offset {start.offset} is past the end of topic {topic.name!r}; use at most {log_end}"
             )
-        wanted = {number: min(start.offset, end) for number, end in highest.items()}
-    elif past := [number for number, at in wanted.items() if at > highest[number]]:
-        reset = f"--topic {topic.name} --partition {past[0]} --to-latest --apply"
+        starts = {number: min(start.offset, end) for number, end in high_watermarks.items()}
+    elif past_end := [
+        number for number, start_offset in starts.items() if start_offset > high_watermarks[number]
+    ]:
+        reset = f"--topic {topic.name} --partition {past_end[0]} --to-latest --apply"
         raise OffsetOutOfRangeError(
-            f"the group's offset {wanted[past[0]]} is past the end of {topic.name}-{past[0]};"
+            f"the group's offset {starts[past_end[0]]} is past the end of {topic.name}-{past_end[0]};"
             f" move it with `aquifer groups reset {shell_arguments(start.group_id, options=reset)}`"
         )
-    if late := [number for number, at in wanted.items() if at < firsts[number]]:
-        notify(_deleted(topic.name, late[0], wanted[late[0]], firsts[late[0]]) + _others(late))
-    return {number: range(max(at, firsts[number]), ends[number]) for number, at in wanted.items()}
+    if deleted := [
+        number for number, start_offset in starts.items() if start_offset < log_starts[number]
+    ]:
+        notify(
+            _deleted_text(topic.name, deleted[0], starts[deleted[0]], log_starts[deleted[0]])
+            + _others(deleted)
+        )
+    return {
+        number: range(max(start_offset, log_starts[number]), ends[number])
+        for number, start_offset in starts.items()
+    }
 
 
 class Reader:
-    """Reads ranges of offsets. An async context manager.
+    """Reads a range of offsets from each of a topic's partitions. An async context manager.
 
     A range need not end with a record: it can end with a transaction marker, with aborted records
     or in a gap from compaction. Then the consumer's report of the log end finishes it.
 
     Args:
+        ranges: the offsets to read, by partition number.
         follow: read past the ends, and wait through outages.
         all_partitions: when following, also read partitions that are added.
-        notify: takes warnings.
+        notify: is called with each warning.
     """
 
     def __init__(
@@ -142,10 +168,11 @@ class Reader:
         self._cluster = cluster
         self._topic = topic
         self._follow = follow
-        self._grows = follow and all_partitions
+        self._reads_new_partitions = follow and all_partitions
         self._notify = notify
         self._ends = {} if follow else {number: offsets.stop for number, offsets in ranges.items()}
-        self._next = {
+        # A partition is removed from `_positions` once its range has been read.
+        self._positions = {
             number: offsets.start for number, offsets in ranges.items() if offsets or follow
         }
         self._watched_at = time.monotonic()
@@ -175,7 +202,9 @@ class Reader:
         )
 
     async def __aenter__(self) -> Self:
-        self._consumer.incremental_assign([self._at(*position) for position in self._next.items()])
+        self._consumer.incremental_assign(
+            [self._topic_partition(*position) for position in self._positions.items()]
+        )
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -187,16 +216,19 @@ class Reader:
     @property
     def is_done(self) -> bool:
         """Whether every range has been read."""
-        return not self._next
+        return not self._positions
 
     async def read(self, max_records: int | None) -> Batch:
-        """Waits for records or the end of a partition. When following, it can return nothing.
+        """Waits until some partition advances, and returns up to `max_records` records.
+
+        When following, it does not wait, and may return an empty batch.
 
         Raises:
-            AquiferError: the topic is gone, a fetch failed for good, or nothing arrives in time.
+            AquiferError: the topic is gone, a fetch failed for good, or no partition advances in
+                time.
         """
         patience_s = PATIENCE * self._cluster.timeout_s
-        deadline, seen = time.monotonic() + patience_s, None
+        deadline, last_progress = time.monotonic() + patience_s, None
         while True:
             await self._watch()
             batch = await self._poll(min(max_records or _RECORDS_AT_ONCE, _RECORDS_AT_ONCE))
@@ -206,69 +238,93 @@ class Reader:
             if self._follow:
                 return batch
             if time.monotonic() > deadline:
-                # The consumer passes aborted records without returning them.
+                # The consumer skips aborted records without returning them, so only its own
+                # positions show whether it is still making progress.
                 positions = self._consumer.position(
-                    [self._at(*position) for position in self._next.items()]
+                    [self._topic_partition(*position) for position in self._positions.items()]
                 )
-                now = {
-                    position.partition: max(position.offset, self._next[position.partition])
+                progress = {
+                    position.partition: max(position.offset, self._positions[position.partition])
                     for position in positions
                 }
-                if now == (seen or self._next):
-                    number = min(now)
+                if progress == (last_progress or self._positions):
+                    number = min(progress)
                     raise DeadlineExceededError(
-                        f"{self._topic.name}-{number} returned nothing at offset {now[number]} "
+                        f"{self._topic.name}-{number} returned nothing at offset {progress[number]} "
                         f"for {patience_s:g} s; see `aquifer why "
-                        f"{shell_arguments(self._topic.name, number, options=f'--offset {now[number]}')}`, "
+                        f"{shell_arguments(self._topic.name, number, options=f'--offset {progress[number]}')}`, "
                         "or increase --timeout"
                     )
-                deadline, seen = time.monotonic() + patience_s, now
+                deadline, last_progress = time.monotonic() + patience_s, progress
 
     async def _poll(self, max_records: int) -> Batch:
+        """Takes the messages that the consumer has ready, and returns the records within the ranges.
+
+        It also handles the consumer's events: the end of a partition, and an offset that is out of
+        range.
+        """
         batch = Batch([], {})
         try:
             messages = self._consumer.consume(max_records, 0)
         except KafkaException as error:
             raise client_failure(f"topic {self._topic.name!r}", error.args[0]) from error
         for message in messages:
-            number, offset = message.partition() or 0, message.offset() or 0
+            partition, offset = message.partition() or 0, message.offset() or 0
             if (problem := message.error()) is None:
-                if number in self._next and offset < self._ends.get(number, offset + 1):
+                # When following, a partition has no end, so every record is within its range.
+                if partition in self._positions and offset < self._ends.get(partition, offset + 1):
                     batch.records.append(message)
-                self._advance(batch, number, offset + 1)
+                self._advance(batch, partition, offset + 1)
             elif problem.code() == KafkaError._PARTITION_EOF:
-                self._advance(batch, number, offset)
+                self._advance(batch, partition, offset)
             elif problem.code() == KafkaError._AUTO_OFFSET_RESET:
-                await self._skip_deleted(batch, number)
+                await self._skip_deleted(batch, partition)
             elif problem.code() not in self._ignored:
-                raise client_failure(f"{self._topic.name}-{number}", problem)
+                raise client_failure(f"{self._topic.name}-{partition}", problem)
         return batch
 
     def _advance(self, batch: Batch, number: int, offset: int) -> None:
-        if offset <= self._next.get(number, offset):
+        """Moves partition `number` forward to `offset`, and pauses it if that ends its range.
+
+        The new position is also noted in `batch`. Does nothing if the partition is finished, or is
+        already that far.
+        """
+        if offset <= self._positions.get(number, offset):
             return
         end = self._ends.get(number, offset + 1)
-        batch.positions[number] = self._next[number] = min(offset, end)
+        batch.positions[number] = self._positions[number] = min(offset, end)
         if offset >= end:
-            self._consumer.pause([self._at(number, self._next.pop(number))])
+            self._consumer.pause([self._topic_partition(number, self._positions.pop(number))])
 
     async def _skip_deleted(self, batch: Batch, number: int) -> None:
-        if number not in self._next:
+        """Continues a partition at its log start, after its position was reported out of range.
+
+        Raises:
+            OffsetOutOfRangeError: the position is not below the log start, so the log was truncated
+                or replaced.
+        """
+        if number not in self._positions:
             return
-        key, offset = (self._topic.name, number), self._next[number]
-        first = whole(await self._cluster.offsets([key], EARLIEST))[key]
-        if first <= offset:
+        key, offset = (self._topic.name, number), self._positions[number]
+        log_start = whole(await self._cluster.offsets([key], EARLIEST))[key]
+        if log_start <= offset:
             raise OffsetOutOfRangeError(
                 f"{key[0]}-{number} was truncated or replaced below offset {offset} during the read;"
                 " see `aquifer status`, and run the command again"
             )
-        self._notify(_deleted(*key, offset, first))
-        self._consumer.incremental_unassign([self._at(number, offset)])
-        self._consumer.incremental_assign([self._at(number, first)])
-        self._advance(batch, number, first)
+        self._notify(_deleted_text(*key, offset, log_start))
+        self._consumer.incremental_unassign([self._topic_partition(number, offset)])
+        self._consumer.incremental_assign([self._topic_partition(number, log_start)])
+        self._advance(batch, number, log_start)
 
     async def _watch(self) -> None:
-        """Notices a deleted topic, new partitions and an outage."""
+        """Rereads the topic's metadata, at most every `_WATCH_S`, and assigns any new partitions to read.
+
+        When following, it warns once about each outage of the brokers.
+
+        Raises:
+            RemoteResourceNotFoundError: the topic was deleted, or deleted and created again.
+        """
         if time.monotonic() - self._watched_at < _WATCH_S:
             return
         name = self._topic.name
@@ -280,29 +336,32 @@ class Reader:
             self._is_cut_off = True
             return
         except RemoteResourceNotFoundError as error:
-            raise self._gone() from error
+            raise self._deleted_error() from error
         finally:
             self._watched_at = time.monotonic()
         self._is_cut_off = False
         if topic.topic_id != self._topic.topic_id:
-            raise self._gone()
-        if self._grows and (added := topic.leaders.keys() - self._next.keys()):
-            self._next |= dict.fromkeys(added, 0)
-            self._consumer.incremental_assign([self._at(number, 0) for number in added])
+            raise self._deleted_error()
+        if self._reads_new_partitions and (added := topic.leaders.keys() - self._positions.keys()):
+            self._positions |= dict.fromkeys(added, 0)
+            self._consumer.incremental_assign(
+                [self._topic_partition(number, 0) for number in added]
+            )
 
-    def _gone(self) -> AquiferError:
+    def _deleted_error(self) -> AquiferError:
         return RemoteResourceNotFoundError(
             f"topic {self._topic.name!r} was deleted during the read",
             reason=ErrorReason.TOPIC_NOT_FOUND,
         )
 
-    def _at(self, number: int, offset: int) -> TopicPartition:
+    def _topic_partition(self, number: int, offset: int) -> TopicPartition:
         return TopicPartition(self._topic.name, number, offset)
 
 
-def _deleted(topic: str, number: int, offset: int, first: int) -> str:
+def _deleted_text(topic: str, number: int, offset: int, first: int) -> str:
     return f"offsets {offset} to {first - 1} of {topic}-{number} are deleted; reading from the log start"
 
 
 def _others(partitions: list[int]) -> str:
+    """Returns a suffix that counts the partitions, for a message that names only the first."""
     return f" ({len(partitions)} partitions in all)" if partitions[1:] else ""

@@ -9,7 +9,7 @@ from typing import Final, cast
 RAW: Final = "raw"
 UTF_8: Final = "utf-8"
 
-_MARKS: Final = re.compile(b"^(?:%s)+" % codecs.BOM_UTF8)
+_BYTE_ORDER_MARKS: Final = re.compile(b"^(?:%s)+" % codecs.BOM_UTF8)
 # Text has no NUL, so a decoder puts one in place of invalid bytes, and one search finds the line of either.
 _AS_NUL: Final = "aquifer.nul"
 codecs.register_error(_AS_NUL, lambda error: ("\0", cast("UnicodeDecodeError", error).end))
@@ -36,19 +36,23 @@ class LineFormat:
 
 
 class LineParser:
-    """Splits input that arrives in pieces into records. It holds no more than one line.
+    """Splits input that arrives in pieces into records. It buffers no more than one line.
+
+    Text is converted to UTF-8, with a NUL in place of invalid bytes. With the encoding `RAW`, there
+    is no decoder, and the bytes are kept.
 
     Args:
-        max_bytes: of a key and value together.
+        max_bytes: the limit for a key and a value together.
 
     Attributes:
-        skipped: blank lines that were left out because they have no key.
+        skipped: the number of blank lines that were left out because they have no key.
     """
 
     def __init__(self, layout: LineFormat, max_bytes: int) -> None:
         self.skipped = 0
         self._layout = layout
         self._max_bytes = max_bytes
+        # The decoder of text input; None if the bytes are kept.
         self._text = (
             None
             if layout.encoding == RAW
@@ -56,11 +60,11 @@ class LineParser:
         )
         self._first_bytes = b""
         self._pending = bytearray()
-        self._number = 0
+        self._line_number = 0
         self._line_end = b"\n"
 
     def feed(self, data: bytes) -> Iterator[Line]:
-        """The records that a piece completes; an empty piece ends the input.
+        """Yields the records that the next piece of input completes. An empty piece ends the input.
 
         Raises:
             ValueError: a line cannot be a record. The message has its number and the remedy.
@@ -74,26 +78,34 @@ class LineParser:
             if not final and len(self._pending) <= max_length:
                 return
             # CR ends lines only where no LF does, as in Excel's "CSV (Macintosh)".
-            if self._text and self._number == 0:
+            if self._text and self._line_number == 0:
                 self._line_end = b"\r"
         pieces = bytes(self._pending).split(self._line_end)
         if self._text and codecs.BOM_UTF8 in self._pending:
             # Each of several joined files can start with a byte order mark, even an empty one.
-            pieces = [_MARKS.sub(b"", piece) for piece in pieces]
+            pieces = [_BYTE_ORDER_MARKS.sub(b"", piece) for piece in pieces]
         if self._text and b"\0" in self._pending:
-            # The lines before it are withheld too, because in UTF-16 they are not what they seem.
+            # A NUL marks invalid text. The buffered lines before it are withheld too, because if
+            # the input is really UTF-16, they are wrong as well.
             index = next(index for index, piece in enumerate(pieces) if b"\0" in piece)
-            raise self._not_text(self._number + index + 1)
+            raise self._not_text(self._line_number + index + 1)
         *lines, rest = pieces
         self._pending = bytearray(rest)
+        # An unfinished line that is already too long is passed on, so that `_record` refuses it.
         if rest and (final or len(rest) > max_length):
             lines.append(rest)
-        for number, line in enumerate(lines, start=self._number + 1):
-            self._number = number
+        for number, line in enumerate(lines, start=self._line_number + 1):
+            self._line_number = number
             if record := self._record(number, line.removesuffix(b"\r") if self._text else line):
                 yield record
 
     def _as_utf8(self, decoder: codecs.IncrementalDecoder, data: bytes) -> bytes:
+        """Decodes the next piece of input, and returns it as UTF-8.
+
+        Raises:
+            ValueError: the input's byte order mark contradicts the encoding, or a required one is
+                missing.
+        """
         self._first_bytes = (self._first_bytes + data[:3])[:3]
         if self._first_bytes == codecs.BOM_UTF8 and not self._layout.encoding.startswith(UTF_8):
             raise ValueError("line 1 starts with the byte order mark of UTF-8; omit --encoding")
@@ -101,9 +113,9 @@ class LineParser:
             data = decoder.decode(data, final=not data).encode()
         except UnicodeError:
             # The codecs utf-16 and utf-32 raise it if there is no byte order mark.
-            raise self._not_text(self._number + 1) from None
+            raise self._not_text(self._line_number + 1) from None
         # A byte order mark does not count towards the length of an unfinished line.
-        return data if self._pending else _MARKS.sub(b"", data)
+        return data if self._pending else _BYTE_ORDER_MARKS.sub(b"", data)
 
     def _not_text(self, number: int) -> ValueError:
         return ValueError(
@@ -113,6 +125,11 @@ class LineParser:
         )
 
     def _record(self, number: int, line: bytes) -> Line | None:
+        """Returns the record for line `number`, or None for a blank line where a key is required.
+
+        Raises:
+            ValueError: the line is too long, or lacks the key separator.
+        """
         key, value, separator = self._layout.key, line, self._layout.key_separator
         if len(line) + len(key or b"") - len(separator or b"") > self._max_bytes:
             raise ValueError(

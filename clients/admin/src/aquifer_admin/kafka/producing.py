@@ -24,6 +24,9 @@ _RECORD_OVERHEAD_BYTES: Final = 61 + 19
 _HEADER_OVERHEAD_BYTES: Final = 10
 _QUEUE_BYTES: Final = 64 << 20
 _LARGEST_REQUEST_BYTES: Final = 1_000_000_000
+_REQUEST_OVERHEAD_BYTES: Final = 1_000
+"""Room in a request for everything but its batch."""
+_LARGEST_BATCH_SIZE: Final = 1_000_000
 
 
 @dataclass(slots=True, kw_only=True)
@@ -36,16 +39,16 @@ class Stored:
 
 
 class Sender:
-    """A producer for one topic.
+    """A producer for one topic, which tracks each record by the number of its input line.
 
     Args:
         batch_bytes: the topic's `max.message.bytes`.
         partition: None lets the key choose, as in Kafka's Java client.
 
     Attributes:
-        max_bytes: of a record's key and value together.
-        stored: by partition.
-        size_bytes: of the stored keys and values.
+        max_bytes: the limit for a record's key and value together.
+        stored: the acknowledged records, by partition.
+        size_bytes: the size of the acknowledged keys and values.
     """
 
     def __init__(
@@ -58,7 +61,7 @@ class Sender:
         partition: int | None,
         headers: Sequence[tuple[str, bytes]],
     ) -> None:
-        batch_bytes = min(batch_bytes, _LARGEST_REQUEST_BYTES - 1_000)
+        batch_bytes = min(batch_bytes, _LARGEST_REQUEST_BYTES - _REQUEST_OVERHEAD_BYTES)
         overhead = sum(_HEADER_OVERHEAD_BYTES + len(k.encode()) + len(v) for k, v in headers)
         self.max_bytes = max(0, batch_bytes - _RECORD_OVERHEAD_BYTES - overhead)
         self.stored: dict[int, Stored] = {}
@@ -66,7 +69,7 @@ class Sender:
         self._topic = topic
         self._patience_s = PATIENCE * cluster.timeout_s
         self._progress_at = time.monotonic()
-        self._unconfirmed: set[int] = set()
+        self._unconfirmed_lines: set[int] = set()
         self._in_flight = 0
         self._failure: AquiferError | None = None
         self._last_error = ""
@@ -76,10 +79,11 @@ class Sender:
             | {
                 "enable.idempotence": True,
                 "partitioner": "murmur2_random",
-                "batch.size": max(1, min(batch_bytes, 1_000_000)),
-                "message.max.bytes": batch_bytes + 1_000,
+                "batch.size": max(1, min(batch_bytes, _LARGEST_BATCH_SIZE)),
+                "message.max.bytes": batch_bytes + _REQUEST_OVERHEAD_BYTES,
                 "queue.buffering.max.kbytes": max(_QUEUE_BYTES, 2 * batch_bytes) >> 10,
-                # The time in the queue says nothing about the brokers; `check` watches progress.
+                # Records never time out, because their time in the queue says nothing about the
+                # brokers. `check` watches for progress instead.
                 "message.timeout.ms": 0,
             },
             tuning=tuning,
@@ -101,14 +105,15 @@ class Sender:
         """Queues a record, and waits while the queue is full.
 
         Raises:
-            AquiferError: as `check`.
+            AquiferError: this or an earlier record was refused, or none has been acknowledged for
+                too long.
         """
-        number, key, value = line
+        line_number, key, value = line
         if not self._in_flight:
             self._progress_at = time.monotonic()
         while True:
             try:
-                self._produce(value, key, on_delivery=partial(self._delivered, number))
+                self._produce(value, key, on_delivery=partial(self._delivered, line_number))
                 break
             except BufferError:
                 self.check()
@@ -116,9 +121,9 @@ class Sender:
             except KafkaException as error:
                 # A fatal error, such as a missing ACL, tells more than the refusal that follows it.
                 self.check()
-                raise client_failure(f"line {number}", error.args[0]) from error
+                raise client_failure(f"line {line_number}", error.args[0]) from error
         self._in_flight += 1
-        self._unconfirmed.add(number)
+        self._unconfirmed_lines.add(line_number)
 
     def check(self) -> None:
         """Processes the acknowledgements that have arrived.
@@ -149,13 +154,17 @@ class Sender:
         self._producer.purge(in_queue=True, in_flight=False, blocking=False)
 
     def account(self) -> str:
-        """Says what is stored, which a user needs to resume after a failure."""
+        """Returns a clause on how many records are stored, and from which line on some may be missing.
+
+        A user needs that to resume after a failure. No line is named if all were acknowledged, or
+        if the records were definitely refused and none is stored.
+        """
         is_refused = isinstance(self._failure, InvalidRequestError) and not self._in_flight
-        if not self._unconfirmed or (is_refused and not self.records):
+        if not self._unconfirmed_lines or (is_refused and not self.records):
             return f"records produced: {self.records:,}"
         return (
             f"records produced: {self.records:,};"
-            f" line {min(self._unconfirmed)} and later ones may be missing"
+            f" line {min(self._unconfirmed_lines)} and later ones may be missing"
         )
 
     def _poll(self) -> None:
@@ -165,12 +174,13 @@ class Sender:
             self._failure = self._failure or client_failure(f"topic {self._topic!r}", error.args[0])
 
     def _delivered(self, number: int, error: KafkaError | None, message: Message) -> None:
+        """Handles librdkafka's delivery report for the record of line `number`."""
         self._in_flight -= 1
         if error:
             self._failure = self._failure or client_failure(f"line {number}", error)
             return
         self._progress_at = time.monotonic()
-        self._unconfirmed.remove(number)
+        self._unconfirmed_lines.remove(number)
         self.size_bytes += len(message) + len(message.key() or b"")
         partition = message.partition() or 0
         if (stored := self.stored.get(partition)) is None:
@@ -183,5 +193,6 @@ class Sender:
                 stored.first_offset = offset
 
     def _note(self, error: KafkaError) -> None:
+        """Remembers librdkafka's last specific error, for the message about a lack of progress."""
         if error.code() != KafkaError._ALL_BROKERS_DOWN:
             self._last_error = f" (last error: {error.str()})"
