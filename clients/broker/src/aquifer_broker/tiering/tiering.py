@@ -140,6 +140,7 @@ class TieringComponents:
         await self._running.aclose()
 
     async def _start(self, starting: AsyncExitStack) -> None:
+        """Creates and starts the components in dependency order. Closing `starting` stops them."""
         config = self._config
         storage = self.storage = self._storage_class()
         starting.push_async_callback(storage.close)
@@ -152,6 +153,8 @@ class TieringComponents:
             )
         )
         settings = client_settings(config.values)
+        # Reads have their own channel, so that one that times out does not move the broker's
+        # registration to another manager.
         channel, reads = [
             await starting.enter_async_context(connect(config.manager_endpoints, settings=settings))
             for _ in range(2)
@@ -206,6 +209,10 @@ class TieringComponents:
         )
 
     def _subscriptions(self, metadata: RemoteLogMetadataManager) -> SupervisedLoop:
+        """Returns the loop that keeps the metadata plugin subscribed to the tiered partitions.
+
+        `version` counts changes of hosting and configs, which tells the loop when to look again.
+        """
         version = 0
 
         def changed(*_: object) -> None:
@@ -233,20 +240,23 @@ class TieringComponents:
             await self._announcer.flush_log_starts()
 
     def _listen(self, announcer: Announcer) -> None:
-        """Subscribes to the hosted partitions. After closing, the callbacks only set flags."""
-        leaders: dict[TopicIdPartition, bool] = {}
+        """Forwards changes of the hosted partitions to the announcer and the feed of log changes.
+
+        The callbacks are never removed; after closing, they only set flags.
+        """
+        was_leader: dict[TopicIdPartition, bool] = {}
         changes = self.broker_logs.changes
 
         def hosted(partition: Partition) -> None:
             changes.watch(partition)
             if partition.log.tiering_enabled:
-                leaders[partition.topic_id_partition] = partition.is_leader
+                was_leader[partition.topic_id_partition] = partition.is_leader
             announcer.changed(partition.topic_id_partition)
 
         def stopped(topic_id_partition: TopicIdPartition, deleted: bool) -> None:
             changes.forget(topic_id_partition)
             # Only the last leader has the remote data deleted, once.
-            if leaders.pop(topic_id_partition, False) and deleted:
+            if was_leader.pop(topic_id_partition, False) and deleted:
                 announcer.delete_remote(topic_id_partition)
             announcer.changed(topic_id_partition)
 

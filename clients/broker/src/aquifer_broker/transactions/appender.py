@@ -1,4 +1,9 @@
-"""Appends client batches at the leader, after verifying their transaction (KIP-890)."""
+"""Appends client batches at the leader, after verifying their transaction (KIP-890).
+
+To *verify* is to ask the transaction coordinator whether a partition is in the producer's ongoing
+transaction. From Produce v12 on, that call also adds the partition (an *implicit addition*). A
+transaction *hangs* in a partition if its commit or abort marker was lost.
+"""
 
 import asyncio
 from functools import partial
@@ -44,6 +49,7 @@ class VerifyingAppender:
         # Replica, leader epoch and first offset of transactions that began under another leader and
         # proved to be current.
         self._adopted: LRUCache[tuple[TopicIdPartition, int, int], bool] = LRUCache(_NEW_PRODUCERS)
+        # The sequence at which a producer that the log does not know yet must start.
         self._first_sequences: LRUCache[tuple[TopicIdPartition, ProducerIdentity], int] = LRUCache(
             _NEW_PRODUCERS
         )
@@ -60,7 +66,10 @@ class VerifyingAppender:
         transactional_id: str,
         produce_version: int,
     ) -> None:
-        """Adds a partition for a batch coordinator, which verifies the transaction but cannot add to it.
+        """Adds a coordinated partition to the producer's transaction, unless this broker already has.
+
+        The broker must do so because the batch coordinator verifies transactions, but cannot add to
+        them.
 
         Raises:
             TransactionError: The partition cannot be added.
@@ -72,8 +81,9 @@ class VerifyingAppender:
         self._added[partition, producer] = True
 
     def forget_addition(self, partition: TopicIdPartition, producer: ProducerIdentity) -> None:
-        """Forgets an addition when the partition is not in the transaction after all: the last one
-        ended without an epoch bump.
+        """Forgets a cached addition, because the partition is not in the transaction after all.
+
+        That happens when the previous transaction ended without an epoch bump.
         """
         self._added.pop((partition, producer), None)
 
@@ -87,11 +97,15 @@ class VerifyingAppender:
         leader_epoch: int,
         require_min_isr: bool,
     ) -> AppendInfo:
-        """Appends a validated batch. The first one of a transaction waits for the coordinator.
+        """Appends a validated batch. The first batch of a transaction is verified before that.
+
+        If a marker of the producer is appended between the verification and the write, the batch is
+        verified again.
 
         Raises:
-            TransactionError: The verification failed, or an earlier transaction of the producer hangs in the partition.
-            AquiferError: See `Replica.append`.
+            TransactionError: The verification failed, or an earlier transaction of the producer
+                hangs in the partition.
+            AquiferError: The replica refused or failed the append.
         """
         append = partial(
             partition.append, batch, leader_epoch=leader_epoch, require_min_isr=require_min_isr
@@ -109,7 +123,7 @@ class VerifyingAppender:
             self._first_sequences[tip, producer] = 0 if add else min(lowest, batch.base_sequence)
 
         while True:
-            with self._markers.guard(partition, producer.producer_id) as ended:
+            with self._markers.guard(partition, producer.producer_id) as marker_appended:
                 if not self._is_verified(partition, producer):
                     if code := await self._coordinators.verify(
                         transactional_id, producer, tip, add=add
@@ -118,17 +132,21 @@ class VerifyingAppender:
                     add = False
                     await self._settle_open(partition, transactional_id, producer, produce_version)
                 try:
-                    info = await append(before_write=partial(self._check, partition, batch, ended))
+                    info = await append(
+                        before_write=partial(self._check, partition, batch, marker_appended)
+                    )
                 except _MarkerIntervenedError:
-                    # It ended either this transaction or the previous one; the coordinator knows which.
+                    # The marker ended either this transaction or the previous one. The coordinator
+                    # knows which.
                     continue
             self._first_sequences.pop((tip, producer), None)
             return info
 
     def _is_verified(self, partition: Replica, producer: ProducerIdentity) -> bool:
-        """Whether the producer's transaction is open in the log.
+        """Returns whether the producer has an open transaction in the log that needs no verification.
 
-        A marker can only get lost when the leader epoch changes.
+        It needs none if it began in the current leader epoch, because a marker can only get lost
+        when the leader epoch changes, or if it has since been found to be current (`_adopted`).
         """
         entry = partition.log.producer(producer.producer_id)
         if entry is None or entry.txn_first_offset is None or entry.epoch != producer.epoch:
@@ -142,7 +160,15 @@ class VerifyingAppender:
     async def _settle_open(
         self, partition: Replica, key: str, producer: ProducerIdentity, produce_version: int
     ) -> None:
-        """Keeps a verified batch from joining an earlier transaction whose marker is lost."""
+        """Keeps a verified batch from joining an earlier transaction whose marker is lost.
+
+        If the log has an unverified open transaction of the producer, it is compared with the
+        stored state of the transactional id `key`. Its marker is restored if its outcome is known,
+        and it is adopted if it is the current transaction.
+
+        Raises:
+            TransactionError: The open transaction hangs, or the stored state cannot be read.
+        """
         log, tip, leader_epoch = partition.log, partition.topic_id_partition, partition.leader_epoch
         start = open_position(log, producer.producer_id)
         if start is None or self._is_verified(partition, producer):
@@ -153,12 +179,12 @@ class VerifyingAppender:
                 state = await self._log.get(key)
         except TransactionError as error:
             raise _produce_error(error.kafka_error_code, produce_version) from error
-        last = None if state is None else LastEnded(state.last_ended).get(tip)
+        last_ended = None if state is None else LastEnded(state.last_ended).get(tip)
         if open_position(log, producer.producer_id) != start:
             return
-        if await self._markers.restore(partition, producer.producer_id, last):
+        if await self._markers.restore(partition, producer.producer_id, last_ended):
             return
-        fate = fate_of(log, producer.producer_id, current_epoch=producer.epoch, last=last)
+        fate = fate_of(log, producer.producer_id, current_epoch=producer.epoch, last=last_ended)
         if fate is not Fate.CURRENT:
             raise TransactionError(
                 ErrorCode.invalid_txn_state,
@@ -168,6 +194,11 @@ class VerifyingAppender:
         self._adopted[tip, leader_epoch, start.offset] = True
 
     def _check(self, partition: Replica, batch: RecordBatch, ended: asyncio.Event) -> None:
+        """Runs just before a batch is written, and raises to prevent the write.
+
+        It raises if a marker was appended since the verification began (`ended`), or if the batch
+        would overtake an earlier one of a producer that the log does not know yet.
+        """
         if ended.is_set():
             raise _MarkerIntervenedError
         if partition.log.producer(batch.producer_id) is None:
@@ -196,6 +227,7 @@ def checked_id(transactional_id: str | None) -> str:
 
 
 def _produce_error(code: ErrorCode, version: int) -> TransactionError:
+    """Translates a failed verification's code into the error for a Produce of that version."""
     if code is ErrorCode.transaction_abortable:
         return TransactionError(
             code if version >= _ABORTABLE_FROM_VERSION else ErrorCode.invalid_txn_state,

@@ -1,4 +1,9 @@
-"""Markers of coordinated partitions, which any broker sends straight to the batch coordinator."""
+"""Markers of coordinated partitions, which any broker sends straight to the batch coordinator.
+
+The coordinated partitions are divided into *shards*. Each shard has a *journal* that orders the
+batches of its logs, and that is *mirrored* to the bucket, from which a lost database is rebuilt. A
+*notice* records in one shard the outcome of a transaction in the logs of another.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -55,19 +60,23 @@ class CoordinatedMarkers:
         self._view = view
 
     def logs(self, partitions: Iterable[PartitionName]) -> dict[PartitionName, ShardLog]:
-        """The journal's log of each partition whose markers it orders."""
+        """Returns the shard and journal key of each given partition whose markers a journal orders."""
         return {
-            (name, number): ShardLog(info.shard, key)
-            for name, number in partitions
+            (name, partition): ShardLog(info.shard, key)
+            for name, partition in partitions
             if (topic := self._view.topic(name))
-            and (info := topic.partition(number))
-            and (key := kind_of(topic.configs).journal_key(topic, number))
+            and (info := topic.partition(partition))
+            and (key := kind_of(topic.configs).journal_key(topic, partition))
         }
 
     async def end_in_deleted(
         self, request: MarkerRequest, partitions: Collection[TopicIdPartition]
     ) -> dict[TopicIdPartition, MarkerResult]:
-        """As `end`, for those partitions of deleted topics whose logs are kept for an undo."""
+        """Sends a transaction's markers to partitions of deleted topics, and returns their results.
+
+        Only partitions whose logs are still kept for an undo get a marker and a result. If the logs
+        cannot be listed, every partition fails with COORDINATOR_NOT_AVAILABLE.
+        """
         keys = {log_key(tip.topic_id, tip.partition): tip for tip in partitions}
         store = self._journal().store
         try:
@@ -84,43 +93,50 @@ class CoordinatedMarkers:
     async def end[K](
         self, request: MarkerRequest, logs: Mapping[K, ShardLog], marked: Iterable[ShardLog] = ()
     ) -> dict[K, MarkerResult]:
-        """Sends the markers to all shards at once, in one attempt.
+        """Sends a transaction's markers to all shards at once, and returns the result for each log.
 
-        NETWORK_EXCEPTION means that the marker may have been ordered, or may be later.
+        There is one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may
+        be later.
 
         Shards are mirrored independently. So that a rebuild finds the outcome for all logs or for
         none, each shard first mirrors its part of the transaction, and then records the outcome for
-        the others' logs too (rule J10).
+        the others' logs too (rule J10). A commit is sent only if every shard has mirrored its part.
 
         Args:
             marked: The transaction's logs that have their marker from an earlier attempt.
         """
-        by_shard: defaultdict[int, dict[K, LogKey]] = defaultdict(dict)
+        unmarked_by_shard: defaultdict[int, dict[K, LogKey]] = defaultdict(dict)
         for name, (shard, key) in logs.items():
-            by_shard[shard][name] = key
-        keys: defaultdict[int, list[LogKey]] = defaultdict(list)
+            unmarked_by_shard[shard][name] = key
+        all_keys_by_shard: defaultdict[int, list[LogKey]] = defaultdict(list)
         for shard, key in (*logs.values(), *marked):
-            keys[shard].append(key)
-        ends: dict[int, list[LogEnd]] = {shard: [] for shard in keys}
-        if len(keys) > 1:
-            mirrored = await asyncio.gather(*starmap(self._mirror, keys.items()))
-            ends = {
+            all_keys_by_shard[shard].append(key)
+        mirrored_ends: dict[int, list[LogEnd]] = {shard: [] for shard in all_keys_by_shard}
+        if len(all_keys_by_shard) > 1:
+            mirrored = await asyncio.gather(*starmap(self._mirror, all_keys_by_shard.items()))
+            mirrored_ends = {
                 shard: found
-                for shard, found in zip(keys, mirrored, strict=True)
+                for shard, found in zip(all_keys_by_shard, mirrored, strict=True)
                 if found is not None
             }
         results = dict.fromkeys(logs, MarkerResult(ErrorCode.coordinator_not_available))
         # An abort does not wait for all shards, or one that is down would hold back the consumers of the others.
-        if request.commit and len(ends) < len(keys):
+        if request.commit and len(mirrored_ends) < len(all_keys_by_shard):
             return results
-        for part in await asyncio.gather(
-            *(self._end_in_shard(request, shard, by_shard[shard], ends) for shard in ends)
+        for shard_results in await asyncio.gather(
+            *(
+                self._end_in_shard(request, shard, unmarked_by_shard[shard], mirrored_ends)
+                for shard in mirrored_ends
+            )
         ):
-            results |= part
+            results |= shard_results
         return results
 
     async def _mirror(self, shard: int, keys: Sequence[LogKey]) -> list[LogEnd] | None:
-        """Returns the ends of a shard's logs once they are mirrored; None if that fails."""
+        """Has a shard's logs mirrored, and returns their end offsets, or None if that fails.
+
+        Logs that are empty or unknown are left out.
+        """
         offsets: list[int] = []
         try:
             for start in range(0, len(keys), most := COORDINATOR_REQUEST.most):
@@ -137,21 +153,28 @@ class CoordinatedMarkers:
         logs: Mapping[K, LogKey],
         ends: Mapping[int, Sequence[LogEnd]],
     ) -> dict[K, MarkerResult]:
+        """Sends one shard the notices for the other shards' logs, and then the markers for its `logs`.
+
+        `ends` has the mirrored log ends by shard. Both notices and markers go in batches, and a log
+        whose batch got no response has the result NETWORK_EXCEPTION.
+        """
         end = EndRequest(
             *request.producer, request.coordinator_epoch, request.batch_epoch, request.commit
         )
         results = dict.fromkeys(logs, MarkerResult(ErrorCode.network_exception))
-        others = [log for other in ends.keys() - {shard} for log in ends[other]]
-        names, most = list(logs), COORDINATOR_REQUEST.most
+        unsent_notices = [log for other in ends.keys() - {shard} for log in ends[other]]
+        names, batch_size = list(logs), COORDINATOR_REQUEST.most
         try:
-            while names or others:
-                noticed, others = others[:most], others[most:]
-                # No marker precedes a notice.
-                part, names = ([], names) if others else (names[:most], names[most:])
-                ordered = await self._journal().end_transaction(
-                    shard, [logs[name] for name in part], end, noticed
+            while names or unsent_notices:
+                notices, unsent_notices = unsent_notices[:batch_size], unsent_notices[batch_size:]
+                # Markers are held back until the request that carries the last notices.
+                batch, names = (
+                    ([], names) if unsent_notices else (names[:batch_size], names[batch_size:])
                 )
-                for name, result in zip(part, ordered, strict=True):
+                batch_results = await self._journal().end_transaction(
+                    shard, [logs[name] for name in batch], end, notices
+                )
+                for name, result in zip(batch, batch_results, strict=True):
                     results[name] = MarkerResult(ErrorCode(result.error_code))
         except AquiferError as error:
             logger.warning(

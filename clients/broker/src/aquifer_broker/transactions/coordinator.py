@@ -1,4 +1,11 @@
-"""The transaction coordinator: applies transitions, stores them and completes prepared transactions."""
+"""The transaction coordinator: applies transitions, stores them and completes prepared transactions.
+
+`key` is always a transactional id. A transaction is *prepared* once its commit or abort is decided,
+until all its markers are written. The *cluster manifest* is a snapshot in the bucket from which a
+lost database is rebuilt. A decision is *secured* once such a rebuild cannot undo it. A partition
+*misses* a marker while its topic is in the trash. `placement.refusal(key)` is an error code if this
+broker is not the id's coordinator.
+"""
 
 import asyncio
 import itertools
@@ -46,6 +53,8 @@ _LISTED_TOGETHER: Final = 10_000
 _COMPLETION_WAIT_S: Final = 1.0
 _STORE_COMPLETION_S: Final = 0.2
 _MARKER_BACKOFF: Final = Backoff.between(0.02, 1.0)
+_MARKER_LOG_FIRST_ATTEMPT: Final = 10
+_MARKER_LOG_EVERY_ATTEMPTS: Final = 60
 
 _Transition = Callable[[Transaction | None, int], Transaction]
 """Maps the current state and a spare producer id to the next state."""
@@ -122,7 +131,11 @@ class TransactionCoordinator:
     async def initialize(
         self, key: str, expected: ProducerIdentity, timeout_ms: int
     ) -> ProducerIdentity:
-        """Gives the id to a producer, fencing its predecessor and aborting that one's transaction."""
+        """Gives a transactional id to a new producer, and returns its producer id and epoch.
+
+        The previous producer is fenced and its open transaction is aborted. While that abort is
+        being completed, this raises CONCURRENT_TRANSACTIONS, which the client retries.
+        """
 
         def transition(current: Transaction | None, spare_id: int) -> Transaction:
             if current is None:
@@ -146,10 +159,11 @@ class TransactionCoordinator:
         *,
         offsets: bool = False,
     ) -> Transaction:
-        """Adds partitions, or group offsets, to the producer's transaction.
+        """Adds partitions, or group offsets, to the producer's transaction, and returns its state.
 
-        A topic whose conversion awaits the end of its transactions takes no new ones. A transaction
-        that any conversion awaits is never held up, so conversions cannot block each other.
+        A topic is *draining* while its conversion waits for its transactions to end, and new
+        transactions are refused for it. A transaction that already includes a draining topic is
+        never refused, so that conversions cannot block each other.
 
         A partition that has returned from the trash first gets the marker that it missed there.
         """
@@ -179,8 +193,10 @@ class TransactionCoordinator:
     async def verify(
         self, key: str, producer: ProducerIdentity, partitions: set[TopicIdPartition], *, add: bool
     ) -> dict[TopicIdPartition, ErrorCode]:
-        """Reports whether each partition is in the producer's ongoing transaction, after adding
-        them if `add` is set.
+        """Returns whether each partition is in the producer's ongoing transaction, as an error code.
+
+        With `add`, the partitions are added first. Otherwise the cached state answers only if it
+        confirms all of them; a negative answer is checked against the stored state.
         """
         self._require_coordinator(key)
         state = self._cache.get(key)
@@ -205,9 +221,10 @@ class TransactionCoordinator:
     async def end(
         self, key: str, producer: ProducerIdentity, *, commit: bool, bump_epoch: bool
     ) -> ProducerIdentity:
-        """Stores the decision and returns the identity for the next transaction.
+        """Stores the decision to commit or abort, and returns the identity for the next transaction.
 
-        Markers follow in the background, unless it is exposed.
+        Markers follow in the background. If the decision is exposed, this waits until it is
+        secured.
         """
         state = await self._apply(
             key,
@@ -244,7 +261,11 @@ class TransactionCoordinator:
         return [states] * len(callers)
 
     async def sweep(self) -> None:
-        """Aborts overdue transactions, takes prepared ones over, and stores completions."""
+        """Aborts overdue transactions, takes prepared ones over, and stores completions.
+
+        It scans the stored transactions that are unfinished. Acquiring a prepared one starts its
+        completion.
+        """
         unfinished = [
             replace(state, partitions=frozenset(), last_ended=b"")
             async for state in self._scan(unfinished_only=True)
@@ -268,9 +289,16 @@ class TransactionCoordinator:
                     )
                     await self._decide(transitions.time_out(current, await self._spare_id(current)))
                 elif current.version == stored.version and current.phase is not stored.phase:
+                    # The transaction was completed in memory, and no write has recorded that yet.
                     await self._store(current)
 
     async def _apply(self, key: str, transition: _Transition) -> Transaction:
+        """Applies a transition to an id's state under its lock, stores the result and returns it.
+
+        The id is acquired if it is not cached. If there is nothing to store, because the state is
+        unchanged or the transition fails for good, the cached state is first confirmed to be
+        current.
+        """
         self._require_coordinator(key)
         # Waiting for the previous transaction's markers is faster than the client's retry backoff.
         if completion := self._completions.get(key):
@@ -290,7 +318,11 @@ class TransactionCoordinator:
                 return await self._decide(state)
 
     async def _await_secured(self, key: str) -> None:
-        """Returns once no rebuild would undo the id's decision."""
+        """Returns once no rebuild would undo the id's decision.
+
+        It waits briefly for the completion to secure the decision, and otherwise for the cluster
+        manifest.
+        """
         with suppress(TimeoutError):
             if secured := self._secured.get(key):
                 await asyncio.wait_for(secured.wait(), _COMPLETION_WAIT_S)
@@ -299,13 +331,21 @@ class TransactionCoordinator:
             await self._await_manifest()
 
     async def _confirm(self, cached: Transaction) -> None:
-        """Guards a response that needs no write against a takeover that this broker has not noticed."""
+        """Raises NOT_COORDINATOR if the stored version differs from the cached state's.
+
+        This guards a response that needs no write against a takeover that this broker has not
+        noticed.
+        """
         stored = await self._log.get(cached.transactional_id)
         if stored is None or stored.version != cached.version:
             self._cache.pop(cached.transactional_id, None)
             raise TransactionError(ErrorCode.not_coordinator)
 
     async def _acquire(self, key: str) -> Transaction | None:
+        """Takes an id over in the database, caches its state and returns it; None for an unknown id.
+
+        If the transaction is prepared, its completion is started.
+        """
         self._cache.pop(key, None)
         state = await self._log.acquire(key, self._placement.coordination(key))
         if state is not None:
@@ -320,6 +360,7 @@ class TransactionCoordinator:
         return state
 
     async def _decide(self, state: Transaction) -> Transaction:
+        """Stores a new state, starts its completion if it is prepared, and returns the stored state."""
         if state.phase in PREPARED and self._is_exposed:
             state = transitions.with_own_epoch(state)
         state = await self._store(state)
@@ -337,6 +378,10 @@ class TransactionCoordinator:
         return state
 
     def _start_completion(self, state: Transaction, *, is_exposed: bool) -> None:
+        """Starts the task that sends a prepared transaction's markers, replacing any earlier one.
+
+        The id's event in `_secured` is set at once unless the decision is exposed.
+        """
         key = state.transactional_id
         secured = self._secured[key] = asyncio.Event()
         if not is_exposed:
@@ -358,7 +403,10 @@ class TransactionCoordinator:
         self._completions[key].add_done_callback(done)
 
     async def _secure_offsets(self, state: Transaction) -> bool:
-        """Waits until the cluster manifest has a commit; False if this broker has lost the transaction first."""
+        """Waits, with retries, until the cluster manifest has a commit that includes group offsets.
+
+        Returns False if the id's cached state is replaced or dropped first.
+        """
         attempts = ManifestAttempts()
         for attempt in itertools.count(1):
             if self._cache.get(state.transactional_id) is not state:
@@ -378,6 +426,12 @@ class TransactionCoordinator:
         return False
 
     async def _complete(self, state: Transaction, secured: asyncio.Event) -> None:
+        """Sends a prepared transaction's markers until every partition has one, and marks it complete.
+
+        An exposed commit with group offsets first waits for the cluster manifest. `secured` is set
+        once no rebuild would undo the decision. The task gives up if the id's cached state is
+        replaced or dropped.
+        """
         if state.commits_offsets and not secured.is_set():
             if not await self._secure_offsets(state):
                 return
@@ -398,7 +452,8 @@ class TransactionCoordinator:
                 if {ErrorCode.network_exception, ErrorCode.transaction_coordinator_fenced} & set(
                     failed.values()
                 ):
-                    # A request without a response may still arrive, and must not end the producer's next transaction.
+                    # A request without a response may still arrive, and must not end the producer's
+                    # next transaction. Raising the coordinator epoch fences it.
                     try:
                         state = await self._store(
                             replace(state, coordinator_epoch=state.coordinator_epoch + 1)
@@ -406,18 +461,19 @@ class TransactionCoordinator:
                     except ConcurrentUpdateError:
                         await self._acquire_again(key)
                         return
-            if attempt % 60 == 10:
+            if attempt % _MARKER_LOG_EVERY_ATTEMPTS == _MARKER_LOG_FIRST_ATTEMPT:
                 errors = {str(partition): code.name for partition, code in failed.items()}
                 logger.warning("transaction_markers_delayed", transactional_id=key, errors=errors)
             remaining = set(failed)
             await asyncio.sleep(_MARKER_BACKOFF.delay_s(attempt))
 
     async def _send_missed(self, key: str, partitions: Collection[TopicIdPartition]) -> None:
-        """Sends the missed markers of partitions once, and stores which have arrived."""
+        """Makes one attempt to send partitions the markers that they missed, and stores which arrived."""
         state = self._cache.get(key)
         if state is None or state.phase in PREPARED or not (due := _missed(state, partitions)):
             return
         # An earlier attempt may still arrive, and must not end the transaction that begins now.
+        # Raising the coordinator epoch fences it.
         state = await self._store(replace(state, coordinator_epoch=state.coordinator_epoch + 1))
         for missed, lacking in due.items():
             earlier = transitions.prepared_again(state, missed, lacking)
@@ -442,10 +498,10 @@ class TransactionCoordinator:
         await gather_all(itertools.starmap(store, due.items()))
 
     async def _acquire_again(self, key: str) -> None:
-        """Takes an id back after a fenced write.
+        """Takes an id back after a fenced write, if this broker is still its coordinator.
 
-        The export of a cluster manifest fences a coordinator whose markers are late, as a successor
-        would.
+        A write can be fenced without a successor, because the export of a cluster manifest also
+        fences a coordinator whose markers are late.
         """
         if not self._placement.refusal(key):
             await self._acquire(key)

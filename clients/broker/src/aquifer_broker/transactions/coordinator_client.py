@@ -28,7 +28,7 @@ class _Verification:
 
 
 class CoordinatorClient:
-    """Reaches the coordinator of a transactional id, on this broker or another."""
+    """Reaches the coordinator of a transactional id (`key`), on this broker or another."""
 
     def __init__(
         self,
@@ -48,9 +48,10 @@ class CoordinatorClient:
     async def verify(
         self, key: str, producer: ProducerIdentity, partition: TopicIdPartition, *, add: bool
     ) -> ErrorCode:
-        """Checks that a partition is in the transaction, or adds it.
+        """Checks that a partition is in the transaction, or adds it, and returns the error code.
 
-        Calls in one turn of the event loop share a request.
+        Calls for the same producer in one iteration of the event loop share a request. The first
+        caller yields once so that the others can join, and then sends it for all.
         """
         shared = self._gathering.setdefault((key, producer, add), _Verification())
         results, is_first = shared.results, not shared.results
@@ -95,8 +96,10 @@ class CoordinatorClient:
             raise TransactionError(response.error_code)
 
     async def receive(self, sender: int, payload: memoryview) -> bytes:
-        """Handles VERIFY_TRANSACTION, which has topic ids: two brokers may know different topics by
-        one name. Payloads are JSON.
+        """Handles another broker's VERIFY_TRANSACTION, and returns an error code for each partition.
+
+        The request has topic ids, because two brokers may know different topics by one name.
+        Payloads are JSON.
         """
         del sender
         key, producer, add, named = json.loads(bytes(payload))
@@ -122,6 +125,7 @@ class CoordinatorClient:
     async def _verify(
         self, key: str, producer: ProducerIdentity, partitions: set[TopicIdPartition], *, add: bool
     ) -> dict[TopicIdPartition, ErrorCode]:
+        """Asks the id's coordinator, here or on another broker, and returns a code for each partition."""
         broker_id = self._coordinator_of(key)
         if broker_id == self._node_id:
             return await self._local.verify(key, producer, partitions, add=add)

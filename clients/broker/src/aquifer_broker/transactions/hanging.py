@@ -1,4 +1,9 @@
-"""Detects open transactions that no coordinator will end."""
+"""Detects open transactions that no coordinator will end.
+
+An open transaction is a *suspect* if it was open at the previous check too, or began under an
+earlier leader. A suspect is *abandoned* if it is not the unfinished transaction of any
+transactional id, which means that its marker was lost. It *hangs* if its outcome is unknown too.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
@@ -31,7 +36,8 @@ class OpenTransaction(NamedTuple):
 class HangingTransactions:
     """Compares the led partitions with the transaction log, and restores lost markers whose outcome is known.
 
-    It only reports the others: the lost decision may have been a commit that other partitions already show.
+    Transactions with an unknown outcome are only reported, in `found`, because the lost decision
+    may have been a commit that other partitions already show.
     """
 
     def __init__(
@@ -56,7 +62,9 @@ class HangingTransactions:
     async def end(
         self, is_meant: Callable[[OpenTransaction], bool], *, commit: bool
     ) -> list[TopicIdPartition]:
-        """Ends hanging transactions as an operator has decided, and returns their partitions.
+        """Commits or aborts the hanging transactions that `is_meant` selects, as an operator has decided.
+
+        Returns their partitions.
 
         Raises:
             UnavailableError: A marker was not written.
@@ -70,10 +78,11 @@ class HangingTransactions:
         return [transaction.partition for transaction in meant]
 
     async def _end(self, transaction: OpenTransaction, *, commit: bool) -> None:
+        """Writes a transaction's marker if it is still open. Raises `UnavailableError` if that fails."""
         hosted = self._partitions.find(transaction.partition)
         entry = hosted and hosted.log.producer(transaction.producer_id)
         if hosted and entry and entry.txn_first_offset == transaction.start_offset:
-            # These epochs fence no writer.
+            # The marker reuses the epochs that the log has for the producer, so it fences nobody.
             code = await self._markers.write_to(
                 hosted,
                 ProducerIdentity(transaction.producer_id, entry.epoch),
@@ -86,6 +95,12 @@ class HangingTransactions:
                 )
 
     async def _check(self) -> None:
+        """Restores the lost markers whose outcome is known, and sets `found` to the hanging transactions.
+
+        An outcome may be known from the log itself, or from the coordinator's records. A
+        transaction is not reported if it is in a replicated topic in the trash, if its log cannot
+        catch up, or if it has ended meanwhile.
+        """
         for transaction, partition in self._open().items():
             await self._restore(partition, transaction, None)
         now_open = self._open()
@@ -105,7 +120,8 @@ class HangingTransactions:
         for transaction in abandoned - self.found:
             entry = suspects[transaction].log.producer(transaction.producer_id)
             if entry is not None and entry.txn_committed is not None:
-                # Only now does a tail know that the journal lacks the marker.
+                # The log knows the outcome. A coordinated partition's log had to catch up first, to
+                # be sure that the journal lacks the marker.
                 await self._end(transaction, commit=entry.txn_committed)
                 abandoned.remove(transaction)
                 continue
@@ -122,11 +138,12 @@ class HangingTransactions:
     async def _abandoned(
         self, suspects: Mapping[OpenTransaction, Partition]
     ) -> set[OpenTransaction]:
-        """The suspects that are not the unfinished transaction of any id."""
+        """Returns the suspects that are not the unfinished transaction of any transactional id."""
         abandoned = set(suspects)
         async for state, transaction in self._states(suspects, unfinished_only=True):
             partition, last = suspects[transaction], None
-            # No position is recorded in a coordinated partition. One that is there belongs to an earlier log.
+            # The coordinator records no position for a coordinated partition. If there is one, it
+            # belongs to an earlier log of that partition.
             if isinstance(partition, Replica):
                 last = LastEnded(state.last_ended).get(transaction.partition)
             fate = lost_markers.fate_of(
@@ -137,14 +154,24 @@ class HangingTransactions:
         return abandoned
 
     async def _behind(self, transactions: set[OpenTransaction]) -> set[OpenTransaction]:
-        """The transactions that cannot be judged now, because their tails cannot catch up with their journal."""
+        """Catches the transactions' logs up, and returns the transactions whose log stays behind.
+
+        Those cannot be judged yet, because a coordinated partition's journal may have their marker.
+        Partitions of topics in the trash cannot be named, so their logs are asked directly.
+        """
         hosted = {txn: self._partitions.find(txn.partition) for txn in transactions}
-        hidden = {txn: e for txn, e in hosted.items() if e and not e.log.config.presence.owns_name}
+        hidden = {
+            txn: partition
+            for txn, partition in hosted.items()
+            if partition and not partition.log.config.presence.owns_name
+        }
         names = {
             txn: (txn.partition.topic, txn.partition.partition)
             for txn in transactions - hidden.keys()
         }
-        behind = await self._partitions.catch_up((topic, [n]) for topic, n in names.values())
+        behind = await self._partitions.catch_up(
+            (topic, [index]) for topic, index in names.values()
+        )
         are_current = await asyncio.gather(*map(_catches_up, hidden.values()))
         unjudged = {
             txn for txn, is_current in zip(hidden, are_current, strict=True) if not is_current
@@ -154,25 +181,36 @@ class HangingTransactions:
     async def _restore_recorded(
         self, abandoned: Mapping[OpenTransaction, Partition]
     ) -> set[OpenTransaction]:
-        """Ends the transactions whose outcome a coordinator has recorded, and returns them."""
+        """Ends the transactions whose outcome a coordinator has recorded, and returns them.
+
+        The outcome is that of the last transaction ended in the partition, of a decision recovered
+        from the cluster manifest, or of a marker that the partition missed in the trash.
+        """
         known: set[OpenTransaction] = set()
         async for state, transaction in self._states(abandoned, unfinished_only=False):
             record, log = LastEnded(state.last_ended), abandoned[transaction].log
-            last = record.get(transaction.partition)
+            last_ended = record.get(transaction.partition)
             if decision := state.recovered_decision:
-                # Its record is as old as the manifest, so a marker that was missed may have arrived since.
+                # A recovered state is as old as the manifest, so its missed markers are ignored:
+                # they may have arrived since.
                 if transaction.partition in state.partitions:
-                    last = lost_markers.decided_by(decision, log, last)
+                    last_ended = lost_markers.decided_by(decision, log, last_ended)
             elif missed := record.missed(transaction.partition):
-                last = lost_markers.missed_at(transaction.start_offset, missed, log, last)
-            if await self._restore(abandoned[transaction], transaction, last):
+                last_ended = lost_markers.missed_at(
+                    transaction.start_offset, missed, log, last_ended
+                )
+            if await self._restore(abandoned[transaction], transaction, last_ended):
                 known.add(transaction)
         return known
 
     async def _restore(
         self, partition: Partition, transaction: OpenTransaction, last: Ended | None
     ) -> bool:
-        """Restores a lost marker, and returns whether the outcome is known. The next check repeats a failed append."""
+        """Restores a transaction's lost marker if its outcome is known, and returns whether it is.
+
+        `last` is the last transaction known to have ended in the partition. A failed append also
+        returns True, and the next check repeats it.
+        """
         try:
             return await self._markers.restore(partition, transaction.producer_id, last)
         except AquiferError as error:
@@ -186,7 +224,11 @@ class HangingTransactions:
     async def _states(
         self, transactions: Iterable[OpenTransaction], *, unfinished_only: bool
     ) -> AsyncIterator[tuple[Transaction, OpenTransaction]]:
-        """Pairs open transactions with the stored state of their producers."""
+        """Yields each open transaction together with each stored state that names its producer id.
+
+        A state names its current, previous and marker producers. Unless `unfinished_only` is set,
+        it also names the producers of its missed markers.
+        """
         by_producer: dict[int, list[OpenTransaction]] = {}
         for transaction in transactions:
             by_producer.setdefault(transaction.producer_id, []).append(transaction)
@@ -210,6 +252,11 @@ class HangingTransactions:
             self._unsettled.forget(partition)
 
     def _open(self) -> dict[OpenTransaction, Partition]:
+        """Returns the open transactions of the led partitions whose last stable offset is held back.
+
+        Those partitions are marked again, so that the next call looks at them even without a
+        change.
+        """
         held_back = list(filter(is_held_back, self._unsettled.take()))
         for partition in held_back:
             self._unsettled.mark(partition)

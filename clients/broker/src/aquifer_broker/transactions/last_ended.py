@@ -1,8 +1,9 @@
-"""A coordinator's record of the last transaction that it completed in each partition
-(`Transaction.last_ended`).
+"""A coordinator's record of the last transaction that it completed in each partition.
 
-In protocol version 1 consecutive transactions share a producer epoch, so only their positions in
-the log tell them apart.
+The record is stored as `Transaction.last_ended`, as entries of a fixed size, newest first. In
+protocol version 1 consecutive transactions share a producer epoch, so only their positions in the
+log tell them apart. The record also has the markers that partitions have *missed* because their
+topic was in the trash.
 """
 
 import struct
@@ -80,12 +81,11 @@ class LastEnded:
         ended: Mapping[TopicIdPartition, Ended | Missed],
         producer: ProducerIdentity = NO_PRODUCER,
     ) -> bytes:
-        """The record with newer entries.
+        """Returns the encoded record, with the entries of `ended` added as the newest.
 
-        Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago.
-
-        It keeps the missed markers of `producer`, because nothing else tells that one's next
-        transaction from the open one.
+        Beyond `MAX_PARTITIONS`, the partitions that were used longest ago are dropped. The missed
+        markers of `producer` are always kept, because nothing else tells that producer's next
+        transaction from the one that is still open.
         """
         marked = (partition for partition, last in ended.items() if isinstance(last, Ended))
         kept, limit = self._merged(ended, marked), max(MAX_PARTITIONS, len(ended))
@@ -97,9 +97,10 @@ class LastEnded:
         partitions: Iterable[TopicIdPartition],
         ended: Mapping[TopicIdPartition, Ended | Missed],
     ) -> bytes:
-        """The record after partitions have been sent their missed markers.
+        """Returns the encoded record after `partitions` have been sent their missed markers.
 
-        It forgets nothing, as a transaction may be running.
+        `ended` has their new entries. No old entry is dropped for size, as a transaction may be
+        running.
         """
         return _encoded(self._merged(ended, partitions))
 

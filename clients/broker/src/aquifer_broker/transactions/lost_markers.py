@@ -20,7 +20,7 @@ class Fate(Enum):
 
 
 def open_position(log: Log, producer_id: int) -> Position | None:
-    """The first batch of the producer's open transaction, if there is one."""
+    """Returns the position of the first batch of a producer's open transaction; None if none is open."""
     entry = log.producer(producer_id)
     if entry is None or entry.txn_first_offset is None:
         return None
@@ -36,7 +36,10 @@ def open_position(log: Log, producer_id: int) -> Position | None:
 def fate_of(
     log: Log, producer_id: int, *, current_epoch: int = -1, last: Ended | None = None
 ) -> Fate:
-    """Compares the producer's open transaction with what the coordinator knows. CURRENT if none is open.
+    """Returns what is known about a producer's open transaction in a log.
+
+    It is COMMITTED or ABORTED if the log or `last` has its outcome, and UNKNOWN if it is older than
+    the coordinator's current transaction. Otherwise, or if none is open, it is CURRENT.
 
     Args:
         current_epoch: No batch of the coordinator's current transaction has a lower producer epoch.
@@ -56,7 +59,12 @@ def fate_of(
 
 
 def decided_by(decision: Decision, log: Log, last: Ended | None) -> Ended | None:
-    """The producer's open transaction with its outcome if a recovered decision is about it, otherwise `last`."""
+    """Returns the log's open transaction with the outcome of `decision`, if the decision is about it.
+
+    `decision` was recovered in a rebuild. `last` is the last transaction known to have ended in
+    this partition. It is returned unchanged if the decision is about another transaction, or if the
+    open one is already known not to be current.
+    """
     producer_id = decision.producer_id
     entry, start = log.producer(producer_id), open_position(log, producer_id)
     if entry is None or start is None or fate_of(log, producer_id, last=last) is not Fate.CURRENT:
@@ -69,11 +77,11 @@ def decided_by(decision: Decision, log: Log, last: Ended | None) -> Ended | None
 
 
 def missed_at(start_offset: int, missed: Missed, log: Log, last: Ended | None) -> Ended | None:
-    """The open transaction at an offset with its outcome if it is the one that has missed a marker,
-    otherwise `last`.
+    """Returns the transaction at `start_offset` with the outcome of `missed`, if that is its marker.
 
-    The transaction must have been open before `missed` was read. A later one may follow a marker
-    that has arrived since.
+    Otherwise it returns `last`, the last transaction known to have ended in this partition. The
+    transaction must have been open before `missed` was read, because a later one may follow a
+    marker that has arrived since.
     """
     producer_id, epoch = missed.producer
     entry, start = log.producer(producer_id), open_position(log, producer_id)
