@@ -61,7 +61,7 @@ class TrashKeeper:
     """The *trashed* logs of a broker, which are the logs of deleted topics.
 
     Each is a `*-stray` directory with a *note*, a file that holds its checkpoints. Without the note
-    it is an ordinary stray, which the broker ignores. A log is *proven* once its topic is known to
+    it is an ordinary stray, which this class ignores. A log is *proven* once its topic is known to
     be deleted, and only then may it be erased. A log is *given up* if it has vanished or its disk
     has no room for it, which takes its replica offline.
 

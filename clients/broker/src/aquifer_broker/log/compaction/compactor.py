@@ -54,10 +54,15 @@ class _RoundAbortedError(Exception):
 
 
 class LogCompactor:
-    """Compacts one log, one round at a time.
+    """Compacts one log, one *round* (one pass over its rolled segments) at a time.
+
+    As in Kafka, a segment is *dirty* if it has records that no round has covered yet, and *clean*
+    otherwise. A round's `BatchFilter` learns the latest offset of each key, and then decides what
+    stays.
 
     A worker thread reads and writes through its own descriptors, without a lock. The log's lock is
-    held only to swap a finished segment in, after checking that its sources are unchanged.
+    held only to swap a finished segment in, after checking that the segments it replaces are
+    unchanged.
     """
 
     def __init__(
@@ -79,14 +84,21 @@ class LogCompactor:
         self._throttle = TokenBucket(None)
 
     async def before_truncation(self, offset: int) -> None:
-        """Aborts a round that reaches `offset` and lowers the checkpoint. The caller holds the lock."""
+        """Prepares for a truncation of the log to `offset`. The caller holds the lock.
+
+        A running round that extends beyond `offset` is aborted. If the checkpoint is beyond
+        `offset`, it is reset.
+        """
         state = self._state
         self._truncated_at = min(self._truncated_at, offset)
         if offset < state.cleaned.first_dirty_offset:
             state.cleaned = await on_disk(CleanerCheckpoint().save, state.directory)
 
     async def compact(self, settings: CleanerSettings) -> bool:
-        """Runs a round if one is due; returns whether one completed. A failure is logged."""
+        """Runs a round if one is due, and returns whether one completed.
+
+        A failure is logged. After corruption, the log is not compacted again while it stays open.
+        """
         state = self._state
         if not self._enabled():
             return False
@@ -102,7 +114,7 @@ class LogCompactor:
             logger.info("compaction_interrupted", partition=str(state.topic_id_partition))
             return False
         except (AquiferError, OSError) as error:
-            if self._is_valid():
+            if self._round_may_continue():
                 self._corrupt = isinstance(error, CorruptRecordError | CorruptIndexError)
                 logger.error(
                     "compaction_failed",
@@ -119,7 +131,7 @@ class LogCompactor:
     def _enabled(self) -> bool:
         """Whether the log may be compacted.
 
-        During a conversion it must stay as it was when it was compared with remote storage.
+        During a conversion the log must stay as it was when it was compared with remote storage.
         """
         config = self._state.config
         return (
@@ -128,7 +140,8 @@ class LogCompactor:
             and not (config.aquifer_expiration_paused or config.is_converting or self._corrupt)
         )
 
-    def _is_valid(self) -> bool:
+    def _round_may_continue(self) -> bool:
+        """Whether compaction is still allowed, with no truncation, move or cancellation in the way."""
         return (
             self._enabled()
             and self._truncated_at >= self._round_end
@@ -136,14 +149,15 @@ class LogCompactor:
             and not (self._task and self._task.cancelling())
         )
 
-    def _check(self) -> None:
-        if not self._is_valid():
+    def _check_round(self) -> None:
+        if not self._round_may_continue():
             raise _RoundAbortedError
 
     def _first_dirty_offset(self) -> int:
         return max(self._state.cleaned.first_dirty_offset, self._state.log_start_offset)
 
     def _is_overdue(self, segment: LogSegment, now_ms: int) -> bool:
+        """Whether a segment has waited for compaction for longer than `max.compaction.lag.ms`."""
         lag_ms = self._state.config.max_compaction_lag_ms
         if lag_ms >= now_ms or (first := next_batch(segment.log_file, 0)) is None:
             return False
@@ -153,7 +167,12 @@ class LogCompactor:
         )
 
     async def _due_segments(self) -> list[LogSegment]:
-        """The segments to compact, from the first one; empty if no round is due."""
+        """Returns the segments to compact, from the log's first one on, or none if no round is due.
+
+        A round is due if the dirty share reaches `min.cleanable.dirty.ratio`, if the first dirty
+        segment is overdue, or if a tombstone has expired. An overdue active segment is rolled
+        first.
+        """
         state, now_ms = self._state, expiry_time_ms(self._resources().clock)
         with self._guard:
             if not self._lock.locked() and self._is_overdue(state.segments.active, now_ms):
@@ -161,37 +180,46 @@ class LogCompactor:
             await flush_log(state, state.segments.active.base_offset)
         # A record may replace an older one only if it is committed and survives a power failure.
         async with self._lock:
-            bound = min(state.last_stable_offset, state.checkpointed_recovery_point)
+            cleanable_end = min(state.last_stable_offset, state.checkpointed_recovery_point)
         min_lag_ms = state.config.min_compaction_lag_ms
         segments, dirty = [], []
         for segment in list(state.segments)[:-1]:
-            if state.end_of(segment) > bound:
+            if state.end_of(segment) > cleanable_end:
                 break
             if state.end_of(segment) > self._first_dirty_offset():
                 if min_lag_ms and segment.largest_timestamp_ms > now_ms - min_lag_ms:
                     break
                 dirty.append(segment)
             segments.append(segment)
-        due = (
+        is_due = (
             _size(dirty) >= max(1, _size(segments) * state.config.min_cleanable_dirty_ratio)
             or any(self._is_overdue(segment, now_ms) for segment in dirty[:1])
             or state.cleaned.next_horizon_ms <= now_ms
         )
         # After a restart the high watermark can be below the checkpoint for a while.
-        return segments if due and bound >= state.cleaned.first_dirty_offset else []
+        return segments if is_due and cleanable_end >= state.cleaned.first_dirty_offset else []
 
     async def _run(self, segments: Sequence[LogSegment], settings: CleanerSettings) -> None:
-        state, start, started_s = self._state, self._first_dirty_offset(), time.monotonic()
+        """Runs one round over `segments`.
+
+        It indexes the keys of the dirty segments, rewrites the segments group by group, swaps each
+        result in, and finally saves the checkpoint.
+        """
+        state, first_dirty_offset, started_s = (
+            self._state,
+            self._first_dirty_offset(),
+            time.monotonic(),
+        )
         self._round_end = state.end_of(segments[-1])
         high_watermark, stable_offset = state.high_watermark, state.last_stable_offset
         if high_watermark > self._round_end:
-            # The round may drop its last batch. If a power failure then took the batches after it,
-            # no consumer or follower could reach the log end.
+            # The round may drop the last batch that it covers. If a power failure then lost the
+            # batches after that one, no consumer or follower could reach the log end.
             with self._guard:
                 await flush_log(state, high_watermark)
         clock = self._resources().clock
         now_ms = expiry_time_ms(clock)
-        batches = BatchFilter(
+        batch_filter = BatchFilter(
             end_offset=self._round_end,
             high_watermark=high_watermark,
             aborted=(
@@ -205,24 +233,29 @@ class LogCompactor:
             # A new delete horizon is a timestamp, so it counts from the later of two differing clocks.
             delete_retention_ms=state.config.delete_retention_ms + max(0, clock.now_ms() - now_ms),
         )
-        dirty = [segment for segment in segments if state.end_of(segment) > start]
+        dirty = [segment for segment in segments if state.end_of(segment) > first_dirty_offset]
         await on_disk(
-            batches.index, self._read(dirty, self._round_end), start, settings.dedupe_buffer_size
+            batch_filter.index,
+            self._read(dirty, self._round_end),
+            first_dirty_offset,
+            settings.dedupe_buffer_size,
         )
+        # The filter keeps the log's last committed record even if it is an expired tombstone.
+        # That record may lie after the round's segments, or in a clean segment.
         if stable_offset > self._round_end:
-            later = [
+            later_segments = [
                 segment for segment in state.segments if segment.base_offset >= self._round_end
             ]
-            await on_disk(self._note_next_records, later, stable_offset, batches)
-        await on_disk(self._note_last_records, segments[: len(segments) - len(dirty)], batches)
+            await on_disk(self._note_next_records, later_segments, stable_offset, batch_filter)
+        await on_disk(self._note_last_records, segments[: len(segments) - len(dirty)], batch_filter)
         removed_bytes = 0
         # Oldest first, so that a value is gone before its tombstone, and data before its marker.
         for group in self._groups(
-            [segment for segment in segments if segment.base_offset < batches.end_offset]
+            [segment for segment in segments if segment.base_offset < batch_filter.end_offset]
         ):
-            staged = await on_disk(self._rewrite, group, batches)
+            staged = await on_disk(self._rewrite, group, batch_filter)
             async with self._lock:
-                self._check()
+                self._check_round()
                 if any(state.segments.get(segment.base_offset) is not segment for segment in group):
                     raise _RoundAbortedError
                 if staged is not None:
@@ -231,14 +264,14 @@ class LogCompactor:
                         await swap_segments(state, self._resources(), group, staged)
                     removed_bytes += _size(group) - staged.size_bytes
         async with self._lock:
-            self._check()
-            state.cleaned = CleanerCheckpoint(batches.end_offset, batches.next_horizon_ms)
+            self._check_round()
+            state.cleaned = CleanerCheckpoint(batch_filter.end_offset, batch_filter.next_horizon_ms)
             await on_disk(state.cleaned.save, state.directory)
             state.was_compacted = True
         logger.info(
             "log_compacted",
             partition=str(state.topic_id_partition),
-            end_offset=batches.end_offset,
+            end_offset=batch_filter.end_offset,
             removed_bytes=removed_bytes,
             duration_s=round(time.monotonic() - started_s, 3),
         )
@@ -246,9 +279,16 @@ class LogCompactor:
     def _note_next_records(
         self, later: Sequence[LogSegment], stable_offset: int, batches: BatchFilter
     ) -> None:
-        """Shows the filter the first committed records after the round, if there are any. Runs in the worker thread."""
+        """Passes the filter `batches` the batches of the `later` segments, until one has committed records.
+
+        The filter keeps the log's last committed record, so it must know if that lies beyond the
+        round. Runs in the worker thread.
+        """
         # These segments can be truncated meanwhile. Real damage is reported by the round that covers it.
-        with suppress(CorruptRecordError), closing(self._read(later, LONG_MAX)) as following:
+        with (
+            suppress(CorruptRecordError),
+            closing(self._read(later, LONG_MAX)) as following,
+        ):
             for batch in following:
                 if (
                     batch.base_offset >= stable_offset
@@ -259,7 +299,11 @@ class LogCompactor:
                     return
 
     def _note_last_records(self, clean: Sequence[LogSegment], batches: BatchFilter) -> None:
-        """Shows the filter the last clean records, unless it has seen later ones. Runs in the worker thread."""
+        """Passes the filter `batches` the `clean` segments, newest first, until it has seen committed records.
+
+        The filter keeps the log's last committed record, so it must know where that is. Runs in the
+        worker thread.
+        """
         for segment in reversed(clean):
             if batches.last_batch_offset >= 0:
                 return
@@ -282,14 +326,17 @@ class LogCompactor:
         return groups
 
     def _read(self, segments: Sequence[LogSegment], end_offset: int) -> Generator[RecordBatch]:
-        """Yields the verified batches of segments that end by `end_offset`. Runs in the worker thread."""
+        """Yields the batches of `segments` after verifying them. Runs in the worker thread.
+
+        Reading is throttled. A batch that starts at or beyond `end_offset` counts as corrupt.
+        """
         for segment in segments:
             with closing(LogFile(segment.log_file.path)) as file:
                 position, next_offset = 0, segment.base_offset
                 while position < file.size_bytes:
-                    while self._is_valid() and (delay_s := self._throttle.delay_s()):
+                    while self._round_may_continue() and (delay_s := self._throttle.delay_s()):
                         time.sleep(min(delay_s, _THROTTLE_STEP_S))
-                    self._check()
+                    self._check_round()
                     location = next_batch(file, position)
                     # The checksum does not cover the base offset.
                     if location is None or not next_offset <= location.base_offset < end_offset:
@@ -301,7 +348,11 @@ class LogCompactor:
                     yield batch
 
     def _rewrite(self, group: Sequence[LogSegment], batches: BatchFilter) -> LogSegment | None:
-        """Writes the durable, compacted copy of a group; None if nothing changed. Runs in the worker thread."""
+        """Compacts a group of segments into one durable segment in the staging directory.
+
+        `batches` is the filter that decides what stays of each batch. Returns the new segment, or
+        None if the group is one segment that the filter left unchanged. Runs in the worker thread.
+        """
         discard_staging(self._directory)
         staging = self._directory / STAGING_NAME
         staging.mkdir()
@@ -312,7 +363,7 @@ class LogCompactor:
             now_ms=group[0].created_ms,
             create=True,
         )
-        aborts = {
+        aborts_by_marker_offset = {
             entry.last_offset: entry
             for segment in group
             for entry in segment.transaction_index.entries
@@ -323,17 +374,19 @@ class LogCompactor:
                 kept = batches.filter(batch)
                 changed = changed or kept is not batch
                 if kept is None:
-                    aborts.pop(batch.base_offset, None)
+                    aborts_by_marker_offset.pop(batch.base_offset, None)
                 else:
                     staged.append([kept.data], [AppendedBatch.of(kept)], kept.size_bytes)
                     self._throttle.take(kept.size_bytes)
         if not changed:
             return None
         staged.finish()
-        if aborts:
-            staged.transaction_index.path.write_bytes(b"".join(map(encode_entry, aborts.values())))
+        if aborts_by_marker_offset:
+            staged.transaction_index.path.write_bytes(
+                b"".join(map(encode_entry, aborts_by_marker_offset.values()))
+            )
             staged.transaction_index = TransactionIndexFile(staged.transaction_index.path)
-        # Retention falls back on the modification time.
+        # Retention falls back on the modification time, so the copy inherits the original's.
         os.utime(staged.log_file.path, (group[-1].last_modified_ms / 1000,) * 2)
         for path in staged.files():
             fsync_path(path)

@@ -79,22 +79,16 @@ def preview_retention(state: LogState, now_ms: int) -> RetentionPreview:
         delete=config.delete and not config.copied_to_remote,
     )
     segments = list(_summaries(state))
-    expired_count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
-    expired_count += decide_local_retention(
-        segments[expired_count:], policy, RetentionReason.TIME, now_ms
-    ).segments
-    expired_end_offset = (
-        (segments[expired_count - 1].next_base_offset or state.log_end_offset)
-        if expired_count
-        else 0
-    )
-    size_bytes = sum(segment.size_bytes for segment in segments[:expired_count])
+    count = decide_local_retention(segments, policy, RetentionReason.SIZE, now_ms).segments
+    count += decide_local_retention(segments[count:], policy, RetentionReason.TIME, now_ms).segments
+    end_offset = (segments[count - 1].next_base_offset or state.log_end_offset) if count else 0
+    size_bytes = sum(segment.size_bytes for segment in segments[:count])
     return RetentionPreview(
         config.retention_ms,
         config.retention_bytes,
-        expired_count,
+        count,
         size_bytes,
-        expired_end_offset - 1,
+        end_offset - 1,
     )
 
 
