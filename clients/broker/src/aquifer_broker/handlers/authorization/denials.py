@@ -1,6 +1,8 @@
-"""Kafka's results for the parts of a request that are denied.
+"""Builds Kafka's results for the parts of a request that are denied.
 
-Each function takes a request or one of its elements, and the error code to report for it.
+Each function takes a request or one of its elements, such as a topic, and the error code to report
+for it. It returns the matching response or part of a response, with that code and with empty values
+in the other fields.
 """
 # ruff: noqa: D103
 

@@ -1,4 +1,8 @@
-"""Writes the audit events of Kafka requests."""
+"""Writes the audit events of Kafka requests.
+
+An event lists *actions* (an operation on a resource, which was granted or denied) and *changes*
+(what the request did). A change is *unconfirmed* if it may or may not have happened.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -28,7 +32,10 @@ class _CanValidate(Protocol):
 
 
 def _audit(call: Call, *, allowed: bool, **fields: object) -> None:
-    """Writes an event. It omits the client id, which for a broker is a secret."""
+    """Writes one audit event for a request.
+
+    It omits the client id, because the client id with which a broker connects is a secret.
+    """
     audit(
         principal=call.client.principal or "",
         action=call.request.api_key.name.title().replace("_", ""),
@@ -51,21 +58,21 @@ def audit_changes(call: Call, changes: Iterable[Change]) -> None:
 
 
 async def audit_outcome(call: Call, granted: Sequence[Action], response: object) -> None:
-    """Writes the event of an administrative request.
+    """Writes the granted actions and the changes of an administrative request to the audit log.
 
-    A long request gets several events, so that it cannot hide a change. The `response` is None if
-    the handler has raised or was cancelled.
+    They are split over as many events as needed, so that a long request cannot hide a change. The
+    `response` is None if the handler has raised or was cancelled.
     """
     distinct = list(dict.fromkeys(granted))
-    grants = (
+    grant_chunks = (
         distinct[start : start + _GRANTS_PER_EVENT]
         for start in range(0, len(distinct), _GRANTS_PER_EVENT)
     )
     text_of = _TEXTS.get(call.request.api_key)
-    for number, (actions, changes) in enumerate(
-        zip_longest(grants, per_event(_changes(call, response)))
+    for event_index, (actions, changes) in enumerate(
+        zip_longest(grant_chunks, per_event(_changes(call, response)))
     ):
-        if number:
+        if event_index:
             await asyncio.sleep(0)
         fields: dict[str, object] = {"resources": _describe(actions)} if actions else {}
         if changes:
@@ -78,6 +85,10 @@ async def audit_outcome(call: Call, granted: Sequence[Action], response: object)
 
 
 def _changes(call: Call, response: object) -> Iterator[Change]:
+    """Yields the changes that a request has made, or may have made, which are marked unconfirmed.
+
+    Without a `response` nothing is known, so it yields just that mark.
+    """
     describe = CHANGES.get(call.request.api_key)
     if describe is None or (isinstance(call.body, _CanValidate) and call.body.validate_only):
         return

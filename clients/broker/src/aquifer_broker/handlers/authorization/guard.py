@@ -1,4 +1,8 @@
-"""Wraps each handler in its API's rule, and audits the decisions."""
+"""Wraps each handler in its API's rule, and audits the decisions.
+
+A *rule* checks a request against the ACLs, passes the allowed parts to the handler, and adds errors
+for the denied parts to the response.
+"""
 
 from aquifer_rpc.request_context import audited_by_caller
 
@@ -14,9 +18,17 @@ from aquifer_broker.protocol.versions import ApiKey
 
 
 def authorized(services: BrokerServices, api_key: ApiKey, handler: AnyHandler) -> AnyHandler:
-    """The handler behind its rule. Raises `KeyError` for an API without one."""
+    """Returns `handler` wrapped in the authorization and the auditing that its API needs.
+
+    The wrapper applies the API's rule, audits denials and administrative requests, and adds the
+    sender's authorized operations to responses that carry them (KIP-430). Requests from other
+    brokers skip all of that.
+
+    Raises:
+        KeyError: The API has no rule.
+    """
     security, rule = services.security, RULES[api_key]
-    # The rule for markers applies even without an authorizer.
+    # The rule for transaction markers applies even without an authorizer.
     is_audited = api_key is ApiKey.WRITE_TXN_MARKERS or (
         security.config.enabled and api_key in ADMINISTRATIVE_RULES
     )
@@ -32,6 +44,7 @@ def authorized(services: BrokerServices, api_key: ApiKey, handler: AnyHandler) -
         access = Access(services, call.client, index)
         response = None
         try:
+            # Without an ACL index everything is allowed, but the rule still records what to audit.
             handling = rule(call, access, handler) if index or is_audited else handler(call)
             if makes_changes:
                 with audited_by_caller():

@@ -72,6 +72,7 @@ async def _add_to_groups(
     access: Access,
     response: DescribeGroupsResponse | ConsumerGroupDescribeResponse | ShareGroupDescribeResponse,
 ) -> None:
+    """Adds the authorized operations to each group without an error, if the request asks for them."""
     if not call.body.include_authorized_operations:
         return
     for group in response["groups"]:

@@ -1,4 +1,4 @@
-"""A shortcut around the rule for Produce, the most frequent request."""
+"""Caches the authorization of Produce, the most frequent request."""
 
 from collections.abc import Awaitable
 from typing import Final
@@ -18,7 +18,12 @@ _MAX_ID_LENGTH: Final = 1024
 
 
 class ProduceGrants:
-    """Remembers allowed writes until the ACLs or the topics change. Any other request goes through the rule."""
+    """Remembers allowed writes until the ACLs or the cluster's metadata change.
+
+    A *grant* says that a principal on a host may write to a topic with a transactional id, or
+    without one. A request whose topics all have grants goes straight to `handler`. Any other
+    request goes to `with_rule`, which makes the full check and reports the denials.
+    """
 
     def __init__(
         self,
@@ -35,6 +40,7 @@ class ProduceGrants:
         self._grants: set[tuple[object, ...]] = set()
 
     def serve(self, call: Call[ProduceRequest]) -> Awaitable[ProduceAnswer]:
+        """Passes a request to the plain handler if all of it is allowed, and else to the full check."""
         if self._index is not self._cache.index or self._version != self._view.version:
             self._index, self._version = self._cache.index, self._view.version
             self._grants.clear()
@@ -53,6 +59,11 @@ class ProduceGrants:
         return self._handler(call)
 
     def _is_allowed(self, call: Call[ProduceRequest], key: TopicKey) -> bool:
+        """Returns whether a write to a topic may be cached as a grant.
+
+        It is False for an unknown topic and for a very long transactional id, whatever the ACLs
+        say.
+        """
         services, transactional_id = self._services, call.body.transactional_id
         index = None if services.security.is_unrestricted(call.client) else self._index
         access, topic = Access(services, call.client, index), services.find_topic(key)

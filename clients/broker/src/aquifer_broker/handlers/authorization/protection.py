@@ -1,4 +1,10 @@
-"""Withholds the records that ACLs protect at their source from the clients that no ACL allows here."""
+"""Withholds protected topics from the clients that no ACL allows to read them.
+
+A topic is *protected* if a link or a read replica has copied it from another cluster, unless that
+cluster is known to serve it to everyone. A broker's `Guard` says who may read such a topic:
+`NOBODY` (the broker has no authorizer), those whom `ACLS` allow, or the same clients as for any
+other topic (`ACCEPTED`).
+"""
 
 from collections.abc import Awaitable
 from dataclasses import replace
@@ -23,7 +29,12 @@ def guard_of(config: BrokerConfig) -> Guard:
 def protecting[Body, Response](
     services: BrokerServices, handler: Handler[Body, Response]
 ) -> Handler[Body, Response]:
-    """Wraps a handler that returns records, inside its rule. A withheld topic gets TOPIC_AUTHORIZATION_FAILED."""
+    """Wraps a handler that returns records, so that it withholds protected topics.
+
+    The wrapper runs after the API's usual ACL check, and narrows that check's `allows_topic`. A
+    withheld topic gets TOPIC_AUTHORIZATION_FAILED. No wrapper is needed if the operator has
+    accepted unprotected reads, or if a topic without ACLs is denied anyway.
+    """
     guard, security = guard_of(services.config), services.security
     if guard is Guard.ACCEPTED or (
         guard is Guard.ACLS and not services.config.allow_everyone_if_no_acl
@@ -34,7 +45,8 @@ def protecting[Body, Response](
         topic = services.view.topic(name)
         if topic is None or not is_protected(topic.configs):
             return True
-        # If the topic has an ACL, the rule has decided by it.
+        # If the topic has any ACL, the usual check has decided by it. Only that is asked here, so
+        # the principal and the host are left empty.
         return guard is Guard.ACLS and (
             security.is_unrestricted(client)
             or security.cache.index.decide(
@@ -43,10 +55,12 @@ def protecting[Body, Response](
         )
 
     def serve(call: Call[Body]) -> Awaitable[Response]:
-        by_rule = call.allows_topic
+        allowed_by_acls = call.allows_topic
 
         def allows(name: str) -> bool:
-            return (by_rule is None or by_rule(name)) and may_read(call.client, name)
+            return (allowed_by_acls is None or allowed_by_acls(name)) and may_read(
+                call.client, name
+            )
 
         return handler(replace(call, allows_topic=allows))
 

@@ -29,7 +29,12 @@ class FetchBackoff:
         self._backoff = backoff
 
     async def __call__(self, call: Call[FetchRequest]) -> FetchResponse:
-        """Serves the fetch; the time that it took counts towards the delay."""
+        """Serves the fetch, and delays its response if the consumer's previous fetch also failed.
+
+        The time that the fetch took counts towards the delay. A response that is only throttled is
+        delayed by its throttle time at most. The delay ends early when the client's long polls are
+        ended, as on a disconnect.
+        """
         started_s = asyncio.get_running_loop().time()
         response = await self._fetch(call)
         if replica_id_of(call.body) >= 0:
@@ -45,14 +50,14 @@ class FetchBackoff:
             return response
         if client.failed_fetches and not client.long_polls_ended:
             delay_s = self._backoff.delay_s(client.failed_fetches)
-            hurried = asyncio.Event()
-            unwatch = client.watch(hurried.set)
+            ends_early = asyncio.Event()
+            unwatch = client.watch(ends_early.set)
             try:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(
                         started_s + (delay_s if failed else min(delay_s, throttle_s))
                     ):
-                        await hurried.wait()
+                        await ends_early.wait()
             finally:
                 unwatch()
         client.failed_fetches += 1

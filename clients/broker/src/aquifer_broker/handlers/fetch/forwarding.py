@@ -1,4 +1,8 @@
-"""A replica that stands in for a diskless partition's leader forwards what only the leader can answer."""
+"""Forwards to a diskless partition's leader the requests that only the leader can answer.
+
+A client can name its zone in its client id. Metadata may then show it a follower in that zone as
+the partition's leader, so that follower receives such requests.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -73,19 +77,26 @@ class LeaderForwarding[Body: _Body, Response: _Response]:
         self._handler = handler
 
     async def __call__(self, call: Call[Body]) -> Response:
-        """Replaces NOT_LEADER_OR_FOLLOWER by the leader's response for clients that name a zone."""
+        """Calls the handler and, for a client that names a zone, forwards what this broker refused.
+
+        The leader's results replace the NOT_LEADER_OR_FOLLOWER errors in the response.
+        """
         response = await self._handler(call)
         if zone_of(call.request.client_id) is not None:
-            by_leader = await self._refused_by_leader(call, response)
+            by_leader = await self._to_forward_by_leader(call, response)
             async with asyncio.TaskGroup() as group:
                 for leader, forwarded in by_leader.items():
                     group.create_task(self._forward(call, leader, forwarded))
         return response
 
-    async def _refused_by_leader(
+    async def _to_forward_by_leader(
         self, call: Call[_Body], response: _Response
     ) -> dict[int, list[_Forwarded]]:
-        """Finds the diskless partitions that this broker has refused as an in-sync follower."""
+        """Returns the partitions to forward, grouped by the id of their leader.
+
+        They are the diskless partitions that this broker follows in sync and has answered with
+        NOT_LEADER_OR_FOLLOWER. A repeated partition is forwarded once.
+        """
         by_leader: dict[int, list[_Forwarded]] = defaultdict(list)
         seen: set[Partition] = set()
         topics: Sequence[_Topic] = call.body.topics
@@ -107,6 +118,10 @@ class LeaderForwarding[Body: _Body, Response: _Response]:
     async def _forward(
         self, call: Call[_Body], leader: int, forwarded: Sequence[_Forwarded]
     ) -> None:
+        """Sends the request for the `forwarded` partitions to `leader`, and copies in its results.
+
+        If the leader is unavailable, the results keep this broker's error.
+        """
         api_key = call.request.api_key
         request = description_of(call.body) | {"topics": [each.described() for each in forwarded]}
         with suppress(UnavailableError):
@@ -125,7 +140,11 @@ def _index_of(partition: _Partition) -> int:
 async def is_beyond_leader(
     services: BrokerServices, follower: Partition, offset: int, epoch: int
 ) -> bool:
-    """Whether the leader confirms that an offset lies after the end of an epoch (-1: the current one)."""
+    """Asks the leader whether a consumer's position lies beyond the leader's log.
+
+    It does if `offset` is after the end of leader epoch `epoch` (-1: the current epoch), or if the
+    leader does not have that epoch. Returns False if the leader fails or does not answer.
+    """
     tip, api_key = follower.topic_id_partition, ApiKey.OFFSET_FOR_LEADER_EPOCH
     wanted: PeerOffsetForLeaderPartition = {
         "partition": tip.partition,

@@ -1,4 +1,8 @@
-"""Rules for classic, consumer and share groups."""
+"""Authorization rules for classic, consumer and share groups.
+
+A rule checks a request against the ACLs, passes the allowed parts to the API's `handler`, and adds
+errors for the denied parts. Capitalised words such as Describe and Read are Kafka's ACL operations.
+"""
 
 from collections.abc import Awaitable, Iterable, Mapping
 from dataclasses import replace
@@ -50,7 +54,7 @@ _COORDINATOR_CHECKS: Final[Mapping[int, Check[str]]] = {
     0: _DESCRIBE_GROUP,
     1: on_transaction(Operation.DESCRIBE),
 }
-"""By the type of the key."""
+"""The check for each key type of FindCoordinator: 0 is a group, and 1 a transactional id."""
 
 DELETE_GROUPS: Final = ElementRule[
     DeleteGroupsRequest, DeleteGroupsResponse, str, DeletableGroupResult
@@ -102,7 +106,7 @@ async def find_coordinator(
     access: Access,
     handler: Handler[FindCoordinatorRequest, FindCoordinatorResponse],
 ) -> FindCoordinatorResponse:
-    """Describe on the group or the transactional id."""
+    """Requires Describe on each group or transactional id; ClusterAction for other types of key."""
     check = _COORDINATOR_CHECKS.get(call.body.key_type, on_cluster(Operation.CLUSTER_ACTION))
     if call.version < _BATCHED_KEYS_SINCE:
         code = check(access, call.body.key)
@@ -123,7 +127,7 @@ async def list_groups(
     access: Access,
     handler: Handler[ListGroupsRequest, ListGroupsResponse],
 ) -> ListGroupsResponse:
-    """All groups with Describe on the cluster; otherwise those with Describe."""
+    """Lists all groups for a client with Describe on the cluster, and else those it may describe."""
     response = await handler(call)
     if not access.allows(Operation.DESCRIBE, ResourceType.CLUSTER):
         response["groups"] = [
@@ -138,7 +142,10 @@ async def subscription[
     Body: ConsumerGroupHeartbeatRequest | ShareGroupHeartbeatRequest,
     Response: HasErrorCode,
 ](call: Call[Body], access: Access, handler: Handler[Body, Response]) -> Response:
-    """Describe on every subscribed topic. A regular expression matches only such topics."""
+    """Requires Describe on every topic that a heartbeat subscribes to by name.
+
+    A subscription by regular expression matches only the topics that the client may describe.
+    """
     for name in call.body.subscribed_topic_names or ():
         if code := access.check(Operation.DESCRIBE, ResourceType.TOPIC, name):
             return error_only(code)
@@ -151,7 +158,7 @@ async def describe_consumer_groups(
     access: Access,
     handler: Handler[ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse],
 ) -> ConsumerGroupDescribeResponse:
-    """Describe on each group, and on every topic that is or will be assigned in it."""
+    """Requires Describe on each group, and on every topic that is or will be assigned in it."""
 
     def visible(group: ConsumerGroupDescribedGroup) -> ConsumerGroupDescribedGroup:
         assignments = (
@@ -171,7 +178,7 @@ async def describe_share_groups(
     access: Access,
     handler: Handler[ShareGroupDescribeRequest, ShareGroupDescribeResponse],
 ) -> ShareGroupDescribeResponse:
-    """Describe on each group, and on every topic that is assigned in it."""
+    """Requires Describe on each group, and on every topic that is assigned in it."""
 
     def visible(group: ShareGroupDescribedGroup) -> ShareGroupDescribedGroup:
         code = _check_assigned_topics(access, (member["assignment"] for member in group["members"]))
@@ -185,6 +192,7 @@ def _check_assigned_topics(
     access: Access,
     assignments: Iterable[ConsumerGroupDescribeAssignment | ShareGroupDescribeAssignment],
 ) -> ErrorCode:
+    """Requires Describe on every topic in the assignments, and returns the first error, if any."""
     names = {
         topic["topic_name"]
         for assignment in assignments
@@ -199,7 +207,10 @@ def _check_assigned_topics(
 def share_session[Body, Response](
     call: Call[Body], access: Access, handler: Handler[Body, Response]
 ) -> Awaitable[Response]:
-    """Read on each topic. The handler checks, because a session includes partitions of earlier requests."""
+    """Requires Read on each topic of a share session.
+
+    The handler applies the check, because a session includes partitions of earlier requests.
+    """
     return handler(
         replace(
             call,

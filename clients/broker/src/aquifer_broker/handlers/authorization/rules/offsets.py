@@ -1,4 +1,8 @@
-"""Rules for the committed offsets of groups, and for the start offsets of share groups."""
+"""Authorization rules for groups' committed offsets, and for share groups' start offsets.
+
+A rule checks a request against the ACLs, passes the allowed parts to the API's `handler`, and adds
+errors for the denied parts. Capitalised words such as Describe and Read are Kafka's ACL operations.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
@@ -140,7 +144,10 @@ async def fetch(
     access: Access,
     handler: Handler[OffsetFetchRequest, OffsetFetchResponse],
 ) -> OffsetFetchResponse:
-    """Describe on each group and topic."""
+    """Requires Describe on each group and topic of an OffsetFetch request.
+
+    If the request asks for all topics, those that the client may not describe are left out.
+    """
     if call.version >= _BATCHED_GROUPS_SINCE:
         return await _fetch_for_groups(call, access, handler)
     if code := _DESCRIBE_GROUP(access, call.body):
@@ -162,24 +169,27 @@ async def _fetch_for_groups(
     access: Access,
     handler: Handler[OffsetFetchRequest, OffsetFetchResponse],
 ) -> OffsetFetchResponse:
-    """The handler gets all allowed groups at once, so that it can merge repeated ones."""
+    """Requires Describe on each group and topic of an OffsetFetch that lists groups (v8 and later).
+
+    The handler gets all allowed groups in one call, so that it can merge repeated ones.
+    """
     groups, denied = await split(
         call, access, call.body.groups, _DESCRIBE_GROUP, denials.fetched_group
     )
     if not groups:
         return {"groups": denied}
-    topics = _TopicsOfGroups(
+    topic_checks = _TopicsOfGroups(
         call, access, denials.fetched_offsets_in_group, lambda topic: topic.get("name", "")
     )
-    asked = [
-        replace(group, topics=await topics.allowed(group.group_id, group.topics))
+    allowed_groups = [
+        replace(group, topics=await topic_checks.allowed(group.group_id, group.topics))
         for group in groups
     ]
 
     def filtered(result: OffsetFetchResponseGroup) -> OffsetFetchResponseGroup:
-        return {**result, "topics": topics.shown(result["group_id"], result["topics"])}
+        return {**result, "topics": topic_checks.shown(result["group_id"], result["topics"])}
 
-    response = await handler(with_body(call, replace(call.body, groups=tuple(asked))))
+    response = await handler(with_body(call, replace(call.body, groups=tuple(allowed_groups))))
     return {"groups": [*await call.pace.map(filtered, response["groups"]), *denied]}
 
 
@@ -188,26 +198,26 @@ async def describe_share_offsets(
     access: Access,
     handler: Handler[DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse],
 ) -> DescribeShareGroupOffsetsResponse:
-    """Describe on each group and topic."""
+    """Requires Describe on each group and topic of a DescribeShareGroupOffsets request."""
     groups, denied = await split(
         call, access, call.body.groups, _DESCRIBE_GROUP, denials.share_offsets_group
     )
     if not groups:
         return {"groups": denied}
-    topics = _TopicsOfGroups(
+    topic_checks = _TopicsOfGroups(
         call, access, denials.described_share_offsets, lambda topic: topic["topic_name"]
     )
-    asked = [
-        replace(group, topics=await topics.allowed(group.group_id, group.topics))
+    allowed_groups = [
+        replace(group, topics=await topic_checks.allowed(group.group_id, group.topics))
         for group in groups
     ]
 
     def filtered(
         result: DescribeShareGroupOffsetsResponseGroup,
     ) -> DescribeShareGroupOffsetsResponseGroup:
-        return {**result, "topics": topics.shown(result["group_id"], result["topics"])}
+        return {**result, "topics": topic_checks.shown(result["group_id"], result["topics"])}
 
-    response = await handler(with_body(call, replace(call.body, groups=tuple(asked))))
+    response = await handler(with_body(call, replace(call.body, groups=tuple(allowed_groups))))
     return {"groups": [*await call.pace.map(filtered, response["groups"]), *denied]}
 
 
@@ -235,7 +245,11 @@ class _TopicsOfGroups[Topic: NamesTopic, Result]:
     async def allowed(
         self, group_id: str, topics: Iterable[Topic] | None
     ) -> tuple[Topic, ...] | None:
-        """Returns the topics about which the handler may be asked. None stands for all topics."""
+        """Returns those of a group's requested `topics` that the client may describe.
+
+        None, as the argument and as the result, stands for all topics. The errors of the denied
+        topics are kept for `shown`.
+        """
         allowed = None
         if topics is not None:
             allowed, failed = await split(
@@ -248,7 +262,7 @@ class _TopicsOfGroups[Topic: NamesTopic, Result]:
         return allowed
 
     def shown(self, group_id: str, results: Iterable[Result]) -> list[Result]:
-        """Returns the handler's results that the client may see, and those of the denied topics."""
+        """Returns a group's topic results that the client may see, then the denied topics' errors."""
         is_checked = group_id not in self._unchecked
         visible = [
             result

@@ -1,7 +1,8 @@
-"""Building blocks of rules.
+"""Building blocks of authorization rules.
 
-A rule stands between the dispatcher and an API's handler. It removes what is denied from a request,
-and adds Kafka's errors to the response.
+A *rule* stands between the dispatcher and an API's handler. It removes what is denied from a
+request, and adds Kafka's errors to the response. A *check* decides on a request's body or on one
+*element* of it, such as a topic, and returns an error code that is zero (false) if it is allowed.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -71,7 +72,10 @@ def on_transaction(operation: Operation) -> Check[_NamesTransaction | str]:
 def requires[Body, Response: HasErrorCode](
     *checks: Check[Body], then: Rule[Body, Response] = unrestricted
 ) -> Rule[Body, Response]:
-    """Returns a rule that answers the first failed check with only its error code."""
+    """Returns a rule that makes `checks` on the request's body, and then applies the rule `then`.
+
+    If a check fails, the response has only that error code.
+    """
 
     def failure(_: Body, code: ErrorCode) -> Response:
         return error_only(code)
@@ -84,7 +88,10 @@ def denies_with[Body, Response](
     *checks: Check[Body],
     then: Rule[Body, Response] = unrestricted,
 ) -> Rule[Body, Response]:
-    """Returns a rule that answers the first failed check with `failure`."""
+    """Returns a rule that makes `checks` on the request's body, and then applies the rule `then`.
+
+    If a check fails, the response is built by `failure` from the body and the error code.
+    """
 
     async def rule(call: Call[Body], access: Access, handler: Handler[Body, Response]) -> Response:
         for check in checks:
@@ -141,7 +148,10 @@ class ElementRule[Body, Response: Mapping[str, object], Element, Result]:
     async def __call__(
         self, call: Call[Body], access: Access, handler: Handler[Body, Response]
     ) -> Response:
-        """Serves the allowed elements."""
+        """Calls the handler for the allowed elements, and appends the errors of the denied ones.
+
+        A response with an error for the whole request is returned as it is.
+        """
         elements = self.elements(call.body)
         allowed, failed = await split(call, access, elements, self.check, self.failure)
         if not failed:

@@ -1,4 +1,10 @@
-"""Rules for records and topics."""
+"""Authorization rules for records and topics.
+
+A rule checks a request against the ACLs, passes the allowed parts to the API's `handler`, and adds
+errors for the denied parts. Where only the handler knows which topics it will touch, the rule gives
+it the predicate `call.allows_topic`. Capitalised words such as Describe and Write are Kafka's ACL
+operations.
+"""
 
 from collections.abc import Awaitable
 from dataclasses import replace
@@ -64,19 +70,19 @@ _DELETION_BY_ID_SINCE: Final = 6
 async def produce(
     call: Call[ProduceRequest], access: Access, handler: Handler[ProduceRequest, ProduceAnswer]
 ) -> ProduceAnswer:
-    """Write on each topic, and on the transactional id."""
-    denial = _check_transaction(access, call.body)
+    """Requires Write on each topic, and on the transactional id, whose denial fails all topics."""
+    transaction_denial = _check_transaction(access, call.body)
     allowed, failed = [], []
 
     def decide(topic: TopicProduceData) -> None:
-        if code := denial or access.check_topic(Operation.WRITE, topic):
+        if code := transaction_denial or access.check_topic(Operation.WRITE, topic):
             partitions = [refused(partition.index, code) for partition in topic.partition_data]
             failed.append(topic_response(topic.topic_key, partitions))
         else:
             allowed.append(topic)
 
     await call.pace.map(decide, call.body.topic_data)
-    if denial or failed:
+    if transaction_denial or failed:
         return await _produce_partly(call, handler, allowed, failed)
     return await handler(call)
 
@@ -105,6 +111,13 @@ async def _produce_partly(
     allowed: list[TopicProduceData],
     failed: list[TopicProduceResponse],
 ) -> ProduceAnswer:
+    """Produces to the `allowed` topics, and adds the `failed` ones to the response.
+
+    Raises:
+        InvalidRequestError: The request has acks=0, so only closing the connection can tell the
+            producer of the denial.
+    """
+
     def merge(response: ProduceResponse) -> ProduceResponse:
         return {"responses": [*response["responses"], *failed]}
 
@@ -119,9 +132,11 @@ async def _produce_partly(
 def fetch(
     call: Call[FetchRequest], access: Access, handler: Handler[FetchRequest, FetchResponse]
 ) -> Awaitable[FetchResponse]:
-    """Read on each topic, which in a session the request need not name.
+    """Requires Read on each topic of a consumer's fetch.
 
-    The handler itself refuses a replica id from anyone but that broker.
+    The handler applies the check, because a session includes topics that the request does not name.
+    A fetch with a replica id does not come from a broker, since brokers skip the rules. It is
+    recorded as denied, and the handler refuses it.
     """
     if replica_id_of(call.body) < 0:
 
@@ -134,7 +149,7 @@ def fetch(
 
 
 def _check_epoch_lookup(access: Access, requested: OffsetForLeaderTopic) -> ErrorCode:
-    """ClusterAction on the cluster, or Describe on the topic."""
+    """Requires ClusterAction on the cluster, or Describe on the topic."""
     if access.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER):
         return ErrorCode.none
     return access.check_topic(Operation.DESCRIBE, requested)
@@ -143,15 +158,19 @@ def _check_epoch_lookup(access: Access, requested: OffsetForLeaderTopic) -> Erro
 async def metadata(
     call: Call[MetadataRequest], access: Access, handler: Handler[MetadataRequest, MetadataResponse]
 ) -> MetadataResponse:
-    """Describe on each topic, and Create to create it. A denied topic does not reveal whether it exists."""
+    """Requires Describe on each topic, and Create on one that would be created automatically.
+
+    The error for a denied topic does not reveal whether the topic exists. A request for all topics
+    gets those that the client may describe.
+    """
     body, services = call.body, access.services
     if body.topics is None or (call.version == 0 and not body.topics):
         return await handler(replace(call, allows_topic=access.can_describe))
-    creates = services.config.auto_create_topics and body.allow_auto_topic_creation
+    auto_creates = services.config.auto_create_topics and body.allow_auto_topic_creation
 
     def check(access: Access, requested: MetadataRequestTopic) -> ErrorCode:
         code = access.check_topic(Operation.DESCRIBE, requested)
-        if not code and creates and services.find_topic(requested.topic_key) is None:
+        if not code and auto_creates and services.find_topic(requested.topic_key) is None:
             return _check_topic_or_cluster(access, Operation.CREATE, requested.name or "")
         return code
 
@@ -163,7 +182,8 @@ async def metadata(
     def may_create(name: str) -> bool:
         return not _check_topic_or_cluster(access, Operation.CREATE, name)
 
-    # A topic may be deleted after its check. In v0 an empty list selects all topics.
+    # A topic that is deleted after its check would be created again, so the handler checks Create.
+    # If no topic is left, all are denied, because in v0 an empty list selects all topics.
     allows_topic = may_create if allowed else lambda _: False
     narrowed = with_body(call, replace(body, topics=allowed))
     response = await handler(replace(narrowed, allows_topic=allows_topic))
@@ -176,7 +196,10 @@ async def describe_topic_partitions(
     access: Access,
     handler: Handler[DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse],
 ) -> DescribeTopicPartitionsResponse:
-    """Describe on each topic. The handler filters, so that its cursor names no topic that ACLs deny."""
+    """Requires Describe on each topic, and appends an error for each denied topic that was named.
+
+    The handler itself skips the denied topics, so that its cursor never names one.
+    """
     response = await handler(replace(call, allows_topic=access.can_describe))
     _, failed = await split(
         call, access, call.body.topics, on_topic(Operation.DESCRIBE), denials.described_topic
@@ -190,7 +213,10 @@ async def create_topics(
     access: Access,
     handler: Handler[CreateTopicsRequest, CreateTopicsResponse],
 ) -> CreateTopicsResponse:
-    """Create on the cluster or the topic; DescribeConfigs to see the resulting configuration."""
+    """Requires Create on the cluster or on each topic.
+
+    The response shows a new topic's counts and configs only to a client with DescribeConfigs on it.
+    """
     response = await _CREATE_TOPICS(call, access, handler)
     for topic in response["topics"]:
         if not topic["error_code"] and not access.allows(
@@ -207,7 +233,11 @@ def delete_topics(
     access: Access,
     handler: Handler[DeleteTopicsRequest, DeleteTopicsResponse],
 ) -> Awaitable[DeleteTopicsResponse]:
-    """Delete on the cluster, or Describe and Delete on the topic."""
+    """Requires Delete on the cluster or on each topic.
+
+    Without the permission on the cluster, a deletion by name also requires Describe on the topic.
+    The error for a topic that is given by id names it only if the client may describe it.
+    """
     if call.version < _DELETION_BY_ID_SINCE:
         return _DELETE_TOPICS_BY_NAME(call, access, handler)
 
@@ -245,7 +275,7 @@ def _check_requested_deletion(access: Access, requested: DeleteTopicState) -> Er
 
 
 def _check_deletion_by_name(access: Access, name: str) -> ErrorCode:
-    """A client that may not describe the topic is denied without learning whether it exists."""
+    """Checks a deletion by name, without revealing whether a topic that is hidden by ACLs exists."""
     if access.allows(Operation.DELETE, ResourceType.CLUSTER) or access.can_describe(name):
         return _check_deletion(access, name)
     return access.record((Operation.DELETE, ResourceType.TOPIC, name), allowed=False)

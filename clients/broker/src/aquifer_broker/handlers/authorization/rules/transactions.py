@@ -1,4 +1,9 @@
-"""Rules for producer ids and transactions."""
+"""Authorization rules for producer ids and transactions.
+
+A rule checks a request against the ACLs, passes the allowed parts to the API's `handler`, and adds
+errors for the denied parts. Capitalised words such as Describe and Write are Kafka's ACL
+operations.
+"""
 
 from dataclasses import replace
 from typing import Final
@@ -40,7 +45,10 @@ _FOR_BROKERS_SINCE: Final = 4
 
 
 def check_producer(access: Access, body: InitProducerIdRequest) -> ErrorCode:
-    """Write on the transactional id; without one, Write on any topic or IdempotentWrite on the cluster."""
+    """Requires Write on the transactional id of an InitProducerId request.
+
+    Without such an id, it requires Write on any topic, or IdempotentWrite on the cluster.
+    """
     if body.transactional_id is not None:
         return access.check(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, body.transactional_id)
     if access.allows_some_topic(Operation.WRITE):
@@ -53,7 +61,11 @@ async def add_partitions(
     access: Access,
     handler: Handler[AddPartitionsToTxnRequest, AddPartitionsToTxnResponse],
 ) -> AddPartitionsToTxnResponse:
-    """Write on the transactional id and on all topics. From v4 the API is for brokers."""
+    """Requires Write on the transactional id and on all topics of an AddPartitionsToTxn request.
+
+    If one topic is denied, no partition is added. From v4 the API is for brokers, and requires
+    ClusterAction instead.
+    """
     body = call.body
     if call.version >= _FOR_BROKERS_SINCE:
         if code := access.check(Operation.CLUSTER_ACTION, ResourceType.CLUSTER):
@@ -74,14 +86,18 @@ async def add_partitions(
 
 
 def _check_marker(access: Access, marker: WritableTxnMarker) -> ErrorCode:
-    """A client can never commit. It needs Alter or ClusterAction to abort a hanging transaction (KIP-664)."""
+    """Checks a transaction marker that a client wants to write.
+
+    A commit marker is always denied. An abort marker, which ends a hanging transaction (KIP-664),
+    requires Alter or ClusterAction on the cluster.
+    """
     if marker.transaction_result:
         return access.record(
             (Operation.CLUSTER_ACTION, ResourceType.CLUSTER, CLUSTER_NAME), allowed=False
         )
-    can_act = access.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
+    has_cluster_action = access.allows(Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
     return access.check(
-        Operation.CLUSTER_ACTION if can_act else Operation.ALTER, ResourceType.CLUSTER
+        Operation.CLUSTER_ACTION if has_cluster_action else Operation.ALTER, ResourceType.CLUSTER
     )
 
 
@@ -90,7 +106,7 @@ async def describe_transactions(
     access: Access,
     handler: Handler[DescribeTransactionsRequest, DescribeTransactionsResponse],
 ) -> DescribeTransactionsResponse:
-    """Describe on each transactional id. Topics without Describe are omitted."""
+    """Requires Describe on each transactional id, and omits topics that may not be described."""
     response = await _DESCRIBE_TRANSACTIONS(call, access, handler)
     for state in response["transaction_states"]:
         state["topics"] = [
@@ -104,7 +120,7 @@ async def list_transactions(
     access: Access,
     handler: Handler[ListTransactionsRequest, ListTransactionsResponse],
 ) -> ListTransactionsResponse:
-    """Lists the transactional ids with Describe."""
+    """Lists only the transactional ids on which the client has Describe."""
     response = await handler(call)
     response["transaction_states"] = [
         state
