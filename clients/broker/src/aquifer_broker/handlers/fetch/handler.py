@@ -52,7 +52,11 @@ class FetchHandler:
         self._sessions = sessions
 
     async def __call__(self, call: Call[FetchRequest]) -> FetchResponse:
-        """Waits for `min_bytes` up to `max_wait`, or for remote reads up to `remote.fetch.max.wait.ms`."""
+        """Serves a consumer's fetch, or passes a follower's to the replication sessions.
+
+        A consumer's fetch waits for `min_bytes` up to `max_wait`, and for remote reads up to
+        `remote.fetch.max.wait.ms`.
+        """
         body, version = call.body, call.version
         if (replica_id := replica_id_of(body)) < 0:
             session = self._sessions.session_of(call.client)
@@ -70,7 +74,13 @@ class FetchHandler:
 
 
 class _ConsumerFetch:
-    """One request. Each pass reads only the session's changed entries."""
+    """Serves one Fetch request of a consumer.
+
+    It reads in *passes*, with a wait between them. The session has one *entry* for each partition,
+    and a pass reads only the entries that have changed. A read is *idle* if it found nothing and
+    will not until the partition changes. A diskless partition's records may first need a *download*
+    of WAL files, and a coordinated partition's *tail* (in-memory log) may first need to catch up.
+    """
 
     __slots__ = ("_allows", "_call", "_isolation", "_services", "_session")
 
@@ -90,14 +100,16 @@ class _ConsumerFetch:
             self._allows = cache(call.allows_topic)
 
     async def run(self, catch_up: FetchCatchUp) -> FetchResponse:
-        """Reads until `min_bytes` are available or the timeout.
+        """Repeats passes until `min_bytes` are available or the time is up, and returns the response.
 
         The response can be smaller than what is available, because a read ends with its segment or
-        with a whole batch. Records are released while waiting, and read again.
+        with a whole batch. The records of a pass are released before a wait, and read again by the
+        next pass.
         """
         loop, call, session = asyncio.get_running_loop(), self._call, self._session
         body, client, config = call.body, call.client, self._services.config
-        # A waiting request occupies `queued.max.request.bytes`, so one that is padded does not wait.
+        # A waiting request occupies `queued.max.request.bytes`, so one that is far larger than its
+        # partitions need does not wait.
         is_padded = call.request.size_bytes > _FIXED_BYTES + _BYTES_PER_PARTITION * session.size
         now_s = loop.time()
         deadline_s = now_s + (0 if is_padded else millis(body.max_wait) / 1000)
@@ -108,25 +120,28 @@ class _ConsumerFetch:
         min_bytes = min(body.min_bytes, max_bytes)
         while True:
             catch_up.begin_pass()
-            with self._pass(max_bytes) as fetch_pass:
+            with self._new_pass(max_bytes) as fetch_pass:
                 entries = session.changed_in_order()
-                reads, denied = await self._read(fetch_pass, entries)
+                reads, denied_count = await self._read(fetch_pass, entries)
                 size_bytes = fetch_pass.local_bytes
                 missing_bytes = min_bytes - size_bytes
                 if size_bytes and missing_bytes > 0:
+                    # As in Kafka, available bytes count even if this pass did not read them.
                     missing_bytes = min_bytes - sum(read.counted_bytes for read in reads)
                 is_enough, until_s = missing_bytes <= 0, deadline_s
                 if fetch_pass.downloads and not size_bytes:
                     # Committed records exist, so even a fetch without a wait should get some.
                     is_enough, until_s = False, max(deadline_s, download_deadline_s)
                 elif is_enough and fetch_pass.lacks_downloads and size_bytes < min_bytes:
-                    # The rest is on its way, and is given the time of a remote read.
+                    # Enough records exist, but some are still being downloaded. They get as much
+                    # time as a remote read.
                     deadline_s = min(deadline_s, loop.time() + download_wait_s)
                     is_enough, until_s = False, deadline_s
                 catching_up = (
                     catch_up.check(fetch_pass.maybe_stale) if fetch_pass.maybe_stale else ()
                 )
-                # Tails that are behind get the time of a remote read, or more while nothing else is there.
+                # Tails that are catching up get as much time as a remote read, or more while there
+                # is nothing else to return.
                 awaits_tails = bool(catching_up) and not (
                     client.long_polls_ended
                     or (
@@ -138,7 +153,7 @@ class _ConsumerFetch:
                     or (size_bytes and fetch_pass.cut_short)
                     or fetch_pass.has_remote
                     or any(read.ends_the_wait for read in reads)
-                    or denied == session.size
+                    or denied_count == session.size
                     or client.long_polls_ended
                     or loop.time() >= until_s
                 ):
@@ -153,7 +168,8 @@ class _ConsumerFetch:
             else:
                 await wait_for_records(session, self._isolation, missing_bytes, deadline_s, client)
 
-    def _pass(self, max_bytes: int) -> FetchPass:
+    def _new_pass(self, max_bytes: int) -> FetchPass:
+        """Returns a new pass for this request, which reads at most about `max_bytes`."""
         services, call, client, consumer = self._services, self._call, self._call.client, None
         has_zone = zone_of(call.request.client_id) is not None
         if call.body.rack_id:
@@ -180,16 +196,21 @@ class _ConsumerFetch:
     async def _read(
         self, fetch_pass: FetchPass, entries: Sequence[SessionEntry]
     ) -> tuple[list[PartitionRead], int]:
-        """Returns the reads that are neither idle nor denied, and the number of denied ones."""
+        """Reads each entry, and returns the reads that are neither idle nor denied, and a denied count.
+
+        An entry's previous read is continued if possible, which skips its checks. An idle entry
+        leaves the session's changed entries, unless an incremental response must still report its
+        new watermarks.
+        """
         session = self._session
-        changed, reads, denied = session.changed, [], 0
+        changed, reads, denied_count = session.changed, [], 0
         for number, entry in enumerate(entries, 1):
             read, entry.answer = entry.read, None
             if read is None or not fetch_pass.resume(read, entry.position.fetch_offset):
                 target = self._target(entry)
                 if self._allows is not None and _is_denied(entry, self._allows):
                     read = PartitionRead(target=target, error=ErrorCode.topic_authorization_failed)
-                    denied += 1
+                    denied_count += 1
                 else:
                     read = await fetch_pass.read(target)
                 entry.read = read
@@ -203,11 +224,12 @@ class _ConsumerFetch:
                 changed.discard(entry)
             if not number % PAUSE_EVERY:
                 await self._call.pace.pause()
-        return reads, denied
+        return reads, denied_count
 
     def _target(self, entry: SessionEntry) -> FetchTarget:
+        """Returns what to read for a session's entry, and looks up the entry's topic if needed."""
         position = entry.position
-        # Once found, a topic is kept: a fetch that waits must not continue in another of its name.
+        # Once found, a topic is kept: a waiting fetch must not continue in a new topic of that name.
         if entry.topic is None and position.partition >= 0:
             topic = self._services.find_topic(entry.key)
             entry.topic = None if topic is None else topic.id_of(position.partition)
@@ -224,6 +246,7 @@ class _ConsumerFetch:
     async def _respond(
         self, fetch_pass: FetchPass, entries: Sequence[SessionEntry], reads: Sequence[PartitionRead]
     ) -> FetchResponse:
+        """Runs the pass's remote reads, records the fetch's metrics, and builds the response."""
         services, call, is_remote = self._services, self._call, fetch_pass.has_remote
         services.hot.fetched(call.client, local=fetch_pass.local_bytes > 0, remote=is_remote)
         throttle_ms = await read_remote(services, reads) if is_remote else 0
@@ -243,6 +266,10 @@ class _ConsumerFetch:
 
 
 def _is_denied(entry: SessionEntry, allows: Callable[[str], bool]) -> bool:
-    """A name is checked whether or not its topic exists. An unknown id fails in the read."""
+    """Returns whether the ACLs deny an entry's topic.
+
+    A name is checked whether or not its topic exists. An unknown id is not denied, but fails in the
+    read.
+    """
     name = entry.key if entry.topic is None else entry.topic.topic
     return isinstance(name, str) and not allows(name)

@@ -1,4 +1,8 @@
-"""ListOffsets: earliest, latest, tiered and by timestamp."""
+"""ListOffsets: earliest, latest, tiered and by timestamp.
+
+A *lookup* is the query for one partition. It is a *search* if it must look through the records'
+timestamps, which may read the disk or remote storage.
+"""
 
 import asyncio
 from collections import Counter
@@ -102,7 +106,12 @@ class ListOffsetsHandler(ApiHandler):
     """Handles ListOffsets v1 to v11."""
 
     async def __call__(self, call: Call[ListOffsetsRequest]) -> ListOffsetsResponse:
-        """Searches run concurrently, each with its own timeout. A repeated partition is refused, as in Kafka."""
+        """Looks up the offset of each partition.
+
+        Searches run concurrently, and each times out on its own at the request's deadline. A
+        repeated partition is refused, as in Kafka. So is a coordinated partition whose in-memory
+        log could not catch up with the journal.
+        """
         body = call.body
         timeout_ms = millis(body.timeout)
         if timeout_ms <= 0:
@@ -121,6 +130,7 @@ class ListOffsetsHandler(ApiHandler):
             for topic in body.topics:
                 partitions = []
                 for partition in topic.partitions:
+                    # This error stays only for a repeated partition.
                     result = _response(partition.partition_index, ErrorCode.invalid_request)
                     partitions.append(result)
                     if (key := (topic.name, partition.partition_index)) in behind:
@@ -145,6 +155,7 @@ class ListOffsetsHandler(ApiHandler):
         requested: ListOffsetsPartition,
         searches: _Searches,
     ) -> _Lookup | ErrorCode:
+        """Returns the lookup for a requested partition, or the error if it is not served here."""
         epoch = requested.current_leader_epoch
         hosted = self._services.partitions.serving(topic, requested.partition_index, epoch)
         if isinstance(hosted, ErrorCode):
@@ -161,6 +172,7 @@ class ListOffsetsHandler(ApiHandler):
     async def _fill(
         self, result: ListOffsetsPartitionResponse, lookup: _Lookup, deadline_s: float
     ) -> None:
+        """Runs a lookup until `deadline_s`, and writes its offset or its error into `result`."""
         try:
             async with asyncio.timeout_at(deadline_s):
                 answer = _unless_stale(lookup, await self._answer(lookup))
@@ -174,6 +186,7 @@ class ListOffsetsHandler(ApiHandler):
         result.update(_response(result["partition_index"], answer))
 
     async def _answer(self, lookup: _Lookup) -> _Found | ErrorCode:
+        """Returns the offset for a lookup's timestamp, whether real or one of Kafka's special values."""
         if lookup.timestamp >= 0:
             return _bounded(lookup, await self._by_time(lookup))
         try:
@@ -181,7 +194,8 @@ class ListOffsetsHandler(ApiHandler):
         except ValueError:
             return ErrorCode.unsupported_version
         if special is _Special.MAX_TIMESTAMP and lookup.names_replica:
-            # The tiered storage proposal's NEXT_LOCAL_TIMESTAMP had this number.
+            # From a replica, -3 asks for the local log start: it was NEXT_LOCAL_TIMESTAMP in the
+            # tiered storage proposal.
             return await _earliest_local(lookup)
         if lookup.version < _SINCE_VERSION[special]:
             return ErrorCode.unsupported_version
@@ -191,13 +205,18 @@ class ListOffsetsHandler(ApiHandler):
         return found if special in _UNBOUNDED else _bounded(lookup, found)
 
     async def _with_remote_maximum(self, lookup: _Lookup, local: _Found) -> _Found:
-        """Looks for a larger timestamp in remote storage, if the log's search begins there."""
+        """Returns the record with the largest timestamp, given `local`, the local log's such record.
+
+        Remote segments are considered only if the log's `max_timestamp_start_offset` is below its
+        local start.
+        """
         log, remote = lookup.log, self._services.remote
         if remote is None or log.max_timestamp_start_offset >= log.local_log_start_offset:
             return local
         async with lookup.searches.remote:
             timestamps = await remote.max_timestamps(log)
-        # The largest may be that of a deleted record.
+        # These are the segments' maxima, in descending order. The largest may belong to a deleted
+        # record, so each is tried in turn.
         for timestamp_ms in timestamps:
             if timestamp_ms < max(0, local.timestamp_ms):
                 break
@@ -207,7 +226,10 @@ class ListOffsetsHandler(ApiHandler):
         return local
 
     async def _by_time(self, lookup: _Lookup) -> _Found:
-        """Search remote data, then local; no match is not an error."""
+        """Returns the first record at or after the lookup's timestamp, or offset -1 if there is none.
+
+        It searches the remote segments, and then the local log.
+        """
         log = lookup.log
         remote = self._services.remote
         record: TimestampAndOffset | None = None
@@ -217,7 +239,7 @@ class ListOffsetsHandler(ApiHandler):
             or log.log_start_offset < log.local_log_start_offset
         )
         if log.lacks_leader_epochs:
-            # Without the lineage the remote search would find nothing, and a later record would be
+            # Without leader epochs the remote search would find nothing, and a later record would be
             # returned.
             raise RemoteStorageUnavailableError(
                 f"the leader epochs of {log.topic_id_partition} were lost and are not restored yet",
@@ -237,10 +259,11 @@ class ListOffsetsHandler(ApiHandler):
 
 
 def _unless_stale(lookup: _Lookup, result: _Found | ErrorCode) -> _Found | ErrorCode:
-    """Replaces a result that may be stale by an error.
+    """Returns `result`, or a retriable error if a new leader's result may be too low.
 
-    A new leader's high watermark may trail its predecessor's, and offsets must not go backwards
-    (KIP-207).
+    Until its high watermark reaches the start of its epoch, a new leader may trail its predecessor,
+    and offsets must not go backwards (KIP-207). That affects the latest offset, and a search that
+    found nothing.
     """
     if (
         isinstance(result, ErrorCode)
@@ -283,8 +306,9 @@ def _at(log: Log, offset: int) -> _Found:
 
 
 async def _latest(lookup: _Lookup) -> _Found:
-    # A tail may get a new home's records before the broker hears of it. With the older epoch, the
-    # offset would later look truncated.
+    """Returns the end of what the client may fetch, with the newest leader epoch that is known."""
+    # A coordinated partition's log may get records of a new leader epoch before this broker hears of
+    # that epoch. With the older epoch, the offset would later look truncated.
     hosted, latest = lookup.hosted, lookup.log.latest_epoch
     epoch = max(
         hosted.leader_epoch if hosted.writes_batches else -1, -1 if latest is None else latest
@@ -311,11 +335,13 @@ async def _latest_tiered(lookup: _Lookup) -> _Found:
 
 
 async def _earliest_pending_upload(lookup: _Lookup) -> _Found:
+    """Returns the first offset that is not tiered yet; -1 without tiering, or while it is unknown."""
     log = lookup.log
     if not log.tiering_enabled:
         return _Found()
     highest = log.highest_offset_in_remote_storage
-    if highest < 0 and log.log_start_offset != log.local_log_start_offset:
+    is_remote_end_unknown = highest < 0 and log.log_start_offset != log.local_log_start_offset
+    if is_remote_end_unknown:
         return _NOT_FOUND
     return _at(log, max(highest + 1, log.log_start_offset))
 

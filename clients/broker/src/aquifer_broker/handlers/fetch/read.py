@@ -1,4 +1,11 @@
-"""One pass over the partitions of a fetch: reads local data and collects remote reads."""
+"""One pass over the partitions of a fetch: reads local data and collects remote reads.
+
+A *target* is one partition of the request. A read's *bound* is the offset up to which it may read:
+the high watermark, or the last stable offset for read_committed. A *tail* is the in-memory log of a
+coordinated partition, which may lag behind the journal. A *read replica* is a cluster that serves
+the tiered records of a *source* cluster; Kafka's preferred read replica (KIP-392) is a different
+thing.
+"""
 
 import asyncio
 from collections.abc import Sequence
@@ -50,8 +57,9 @@ class PartitionRead:
         remote: Set while the records have yet to come from remote storage.
         available_bytes: What the local read would have returned without any size limit.
         is_idle: There is nothing to read, and will not be until the partition reports a change.
-        end_offset: Set if it reached the bound, and `FetchPass.resume` may go on from there: that offset.
-        basis: The partition's role and state for which the checks were made.
+        end_offset: The offset from which `FetchPass.resume` may go on; -1 unless the read reached
+            the bound.
+        basis: The partition's role and metadata when the read's checks were made.
     """
 
     target: FetchTarget
@@ -89,7 +97,11 @@ class PartitionRead:
         )
 
     def continues_at(self, offset: int) -> bool:
-        """Whether the checks of this read also hold for one at an offset, where it has reached the bound."""
+        """Returns whether a read at `offset` may follow this one without repeating its checks.
+
+        This read must have reached the bound at `offset`, and the partition's role and metadata
+        must be unchanged.
+        """
         hosted, basis, target = self.hosted, self.basis, self.target
         return (
             self.end_offset == offset
@@ -97,7 +109,7 @@ class PartitionRead:
             and basis is not None
             and basis[0] is hosted.role
             and basis[1] is hosted.info
-            # An older epoch may end before this offset.
+            # If the consumer last fetched in an older epoch, that epoch may end before a new offset.
             and (
                 target.last_fetched_epoch in (-1, self.leader_epoch)
                 or target.fetch_offset == offset
@@ -105,7 +117,10 @@ class PartitionRead:
         )
 
     def rest_at(self, offset: int) -> bool:
-        """Becomes the idle read at an offset, if it `continues_at` it. The partition must not have changed since."""
+        """Turns this read into an idle read at `offset`, and returns whether that was possible.
+
+        The caller must know that the partition has not changed since this read.
+        """
         if not self.continues_at(offset):
             return False
         self.target.fetch_offset, self.is_idle, self.available_bytes = offset, True, 0
@@ -125,7 +140,7 @@ class FetchPass:
         cut_short: records were left out that waiting would not add: they are in a later segment, or
             the response budget is used up.
         downloads: the downloads of diskless records that this fetch or the next one needs.
-        lacks_downloads: records were left out because they are not materialised yet.
+        lacks_downloads: records were left out because they are not downloaded yet.
         maybe_stale: reads of coordinated partitions that may have failed only because the tail is behind or missing.
     """
 
@@ -141,11 +156,15 @@ class FetchPass:
         consumer: RackConsumer | None = None,
         positions: Positions | None = None,
     ) -> None:
-        """`may_follow` says that the reader's protocol version can read from followers, and
-        `consumer` that it has a rack.
+        """Prepares a pass that reads about `max_bytes` in all.
 
-        With `has_zone`, it may take this broker for the leader of a diskless partition. `positions`
-        are those of its connection.
+        Args:
+            reader: Identifies the reader to remote reads.
+            may_follow: The reader's protocol version can read from followers.
+            has_zone: The client id names a zone, so the reader may take this broker for the leader
+                of a diskless partition.
+            consumer: Set if the reader has a rack.
+            positions: What a read replica remembers of the reader's connection.
         """
         self._services = services
         self._reader = reader
@@ -178,10 +197,15 @@ class FetchPass:
         self.local_bytes = 0
 
     async def read(self, target: FetchTarget) -> PartitionRead:
-        """Reads one target; protocol errors are returned, not raised."""
+        """Reads one target from the local log, or prepares its remote read.
+
+        Protocol errors are returned in the result, not raised.
+        """
         read = PartitionRead(target=target)
         if (hosted := self._find(read)) is None:
             return read
+        # A tail may still lack batches that this broker has acknowledged to producers. One wait
+        # covers all tails of a shard.
         is_behind = hosted.log.acknowledged_end > hosted.log.high_watermark
         if is_behind and hosted.info.shard not in self._awaited_shards:
             self._awaited_shards.add(hosted.info.shard)
@@ -190,7 +214,8 @@ class FetchPass:
             read.leader_epoch = hosted.leader_epoch
             read.offsets = offsets = hosted.log.offsets
             if not (self._diverges(read, hosted) or self._redirects(read, hosted)):
-                # A leader's choice of a read replica changes with its followers' progress.
+                # Setting `basis` lets later reads skip these checks. A leader must repeat them for a
+                # consumer with a rack, since the preferred replica depends on followers' progress.
                 if not (self._consumer and isinstance(hosted, Replica) and hosted.is_leader):
                     read.basis = hosted.role, hosted.info
                 if self._read_at_once(read, hosted, offsets):
@@ -214,12 +239,12 @@ class FetchPass:
             source.was_reset(self._positions)
 
     def resume(self, read: PartitionRead, offset: int) -> bool:
-        """Makes an earlier read that reached the bound the next one, without repeating its checks.
+        """Reuses an earlier read that reached the bound to read at `offset`, skipping its checks.
 
-        That is the usual step of a consumer.
+        That is the usual step of a consumer that keeps up.
 
         Returns:
-            False if it takes a `read`.
+            True if `read` holds the new outcome; False if the caller must call the method `read`.
         """
         hosted = read.hosted
         if hosted is None or self._is_draining or not read.continues_at(offset):
@@ -231,7 +256,10 @@ class FetchPass:
             return False
 
     def _read_at_once(self, read: PartitionRead, hosted: Partition, offsets: LogOffsets) -> bool:
-        """Completes a read that finds nothing, or all that there is in memory."""
+        """Completes a read without waiting, if it finds nothing or all its records are in memory.
+
+        Returns False if the read needs the slower path of `_read_local`.
+        """
         log, offset = hosted.log, read.target.fetch_offset
         bound = offsets.bound(self._isolation)
         if (
@@ -258,7 +286,7 @@ class FetchPass:
         return True
 
     def _find(self, read: PartitionRead) -> Partition | None:
-        """The partition to read; None if the outcome is already set."""
+        """Returns the partition to read, or None after setting the read's error."""
         if self._is_draining and self._sends_away(read.target):
             read.error = ErrorCode.not_leader_or_follower
             return None
@@ -283,7 +311,11 @@ class FetchPass:
         return topic is not None and self._services.sends_away(topic, target.partition)
 
     async def _confirm_out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
-        """Keeps a log that merely lags from resetting a consumer's position."""
+        """Double-checks an out-of-range or diverging result, so that a lagging log resets no consumer.
+
+        A tail's read is added to `maybe_stale`. A follower's result becomes a retriable error
+        unless the leader confirms it.
+        """
         if not kind_of_log(hosted.log).is_replicated:
             self.maybe_stale.append(read)
         elif not hosted.is_leader and not await self._leader_agrees(hosted, read.target):
@@ -300,8 +332,11 @@ class FetchPass:
         return topic is not None and kind_of(topic.configs).is_diskless
 
     async def _leader_agrees(self, follower: Partition, target: FetchTarget) -> bool:
-        """Whether the leader confirms the error, for a consumer that takes this follower for it and
-        would only come back.
+        """Returns whether a follower may report that the target's offset is out of range or diverges.
+
+        It may only to a consumer that takes it for the leader, and would come back after a
+        retriable error. The offset must be below the log start, or the leader must confirm that it
+        is beyond its log.
         """
         offset, epoch = target.fetch_offset, target.last_fetched_epoch
         return self._stands_in(follower.topic_id_partition.topic) and (
@@ -310,6 +345,7 @@ class FetchPass:
         )
 
     def _locate(self, target: FetchTarget) -> Partition | ErrorCode:
+        """Returns the hosted partition that may serve a target, or the error code for the target."""
         by_id = target.by_id and target.partition >= 0
         unknown = ErrorCode.unknown_topic_id if by_id else ErrorCode.unknown_topic_or_partition
         if target.topic is None:
@@ -327,6 +363,11 @@ class FetchPass:
         return hosted
 
     async def _read_local(self, read: PartitionRead, hosted: Partition) -> None:
+        """Reads a target's records from the local log into `read`, within the pass's budget.
+
+        For a diskless log it starts the download of records that are not cached, and reads nothing
+        if the first ones are missing.
+        """
         wanted_bytes = self._wanted_bytes(read)
         diskless, offset = hosted.log.diskless, read.target.fetch_offset
         # Twice the size, so that the consumer's next fetch is downloaded ahead.
@@ -369,7 +410,10 @@ class FetchPass:
             self._min_one_batch = False
 
     def _out_of_range(self, read: PartitionRead, hosted: Partition) -> None:
-        """Handles an offset outside the local log. Those below it may be remote; all others are out of range."""
+        """Handles an offset outside the local log: prepares a remote read, or sets the read's error.
+
+        Only an offset between the log start and the local start of a tiered log is read remotely.
+        """
         log = hosted.log
         offset = read.target.fetch_offset
         is_remote = log.tiering_enabled and (
@@ -401,7 +445,10 @@ class FetchPass:
             self.cut_short = True
 
     def _diverges(self, read: PartitionRead, hosted: Partition) -> bool:
-        """Report a diverging epoch to a client that sent its last fetched epoch (KIP-595)."""
+        """Returns whether the client's last fetched epoch diverges from this log (KIP-595).
+
+        If so, it sets the read's diverging epoch, or OFFSET_OUT_OF_RANGE if the epoch is unknown.
+        """
         divergence = hosted.divergence(read.target.fetch_offset, read.target.last_fetched_epoch)
         if divergence is not None and divergence[0] < 0:
             read.error = ErrorCode.offset_out_of_range
@@ -410,13 +457,16 @@ class FetchPass:
         return divergence is not None
 
     def _redirects(self, read: PartitionRead, hosted: Partition) -> bool:
-        """Sends the consumer to a broker in its rack (KIP-392)."""
+        """Returns whether the consumer is sent to a broker in its rack (KIP-392) instead of served.
+
+        If so, it sets the read's preferred replica or its error.
+        """
         offset, has_epoch = read.target.fetch_offset, read.target.current_leader_epoch >= 0
         if self._consumer is None or offset < hosted.log.log_start_offset:
             return False
-        chosen = hosted.select_read_replica(self._consumer, offset, has_epoch=has_epoch)
-        if isinstance(chosen, ErrorCode):
-            read.error = chosen
+        replica_or_error = hosted.select_read_replica(self._consumer, offset, has_epoch=has_epoch)
+        if isinstance(replica_or_error, ErrorCode):
+            read.error = replica_or_error
         else:
-            read.preferred_replica = chosen
-        return chosen is not None
+            read.preferred_replica = replica_or_error
+        return replica_or_error is not None

@@ -23,10 +23,12 @@ _DEFAULT_THROTTLE_MS: Final = 100
 
 
 async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) -> int:
-    """Adds the remote records; returns the throttle time in ms.
+    """Runs the remote reads of a fetch concurrently, and stores their records or errors in `reads`.
 
-    A read that exceeds `remote.fetch.max.wait.ms` leaves its partition empty without an error. If reads have
-    stalled, the partition gets KAFKA_STORAGE_ERROR instead.
+    A read that exceeds `remote.fetch.max.wait.ms` leaves its partition empty without an error. If
+    the partition's remote reads have stalled, it gets KAFKA_STORAGE_ERROR instead.
+
+    Returns the throttle time in ms, which is 0 unless a quota refused a read.
     """
     remote = [read for read in reads if read.remote is not None]
     if not remote:
@@ -61,7 +63,7 @@ async def read_remote(services: BrokerServices, reads: Sequence[PartitionRead]) 
 def _throttle_ms(
     reads: Sequence[PartitionRead], refusals: Sequence[QuotaExceededError | None]
 ) -> int:
-    """The longest throttle time of the refusals.
+    """Returns the longest throttle time that the `refusals` of remote reads ask for, or 0.
 
     A client that received records is not throttled because other partitions found the reader queue
     full.
@@ -86,6 +88,10 @@ def _report_if_stalled(services: BrokerServices, read: PartitionRead) -> None:
 
 
 async def _read_one(services: BrokerServices, read: PartitionRead) -> QuotaExceededError | None:
+    """Runs one remote read, and stores its records or its error code in `read`.
+
+    Returns the quota's error if a quota refused the read, and otherwise None.
+    """
     assert services.remote is not None
     assert read.remote is not None
     try:
@@ -104,7 +110,10 @@ async def _read_one(services: BrokerServices, read: PartitionRead) -> QuotaExcee
 
 
 def _gone(read: PartitionRead, error: Exception) -> ErrorCode:
-    """A segment was deleted concurrently: out of range if below the log start, otherwise retriable."""
+    """Returns the error code for a remote segment that was deleted during the read.
+
+    It is OFFSET_OUT_OF_RANGE if the offset is below the log start, and otherwise a retriable code.
+    """
     assert read.remote is not None
     if read.remote.fetch_offset < read.remote.log.log_start_offset:
         return ErrorCode.offset_out_of_range

@@ -1,4 +1,8 @@
-"""The topics and partitions of a Fetch response to a consumer."""
+"""Builds the topics and partitions of a Fetch response to a consumer.
+
+A fetch session has one *entry* for each partition, which holds that partition's last read. As in
+KIP-227, a *full* response lists all partitions, and an *incremental* one only those with news.
+"""
 
 from collections.abc import Sequence
 from itertools import groupby
@@ -19,7 +23,10 @@ _KEY: Final = attrgetter("key")
 
 
 def watermarks_of(read: PartitionRead) -> tuple[int, int] | None:
-    """The high watermark and log start of a read. None after an error, so that its end is reported too."""
+    """Returns a read's high watermark and log start, or None after an error.
+
+    None differs from any later value, so the end of an error is reported as news too.
+    """
     if read.error or read.offsets is None:
         return None
     return read.offsets.high_watermark, read.offsets.log_start_offset
@@ -28,7 +35,11 @@ def watermarks_of(read: PartitionRead) -> tuple[int, int] | None:
 async def session_topics(
     session: FetchSession, last_pass: Sequence[SessionEntry], pace: Pace
 ) -> list[FetchableTopicResponse]:
-    """All partitions for a full fetch, and only those with news for an incremental one."""
+    """Returns the topics of a response: all partitions if it is full, and else those with news.
+
+    `last_pass` has the entries that were just read. Afterwards they keep only the reads that the
+    next fetch can continue.
+    """
     if not session.is_full:
         session.answered = [entry for entry in last_pass if _has_news(entry)]
     topics, count = [], 0
@@ -66,6 +77,11 @@ def _has_news(entry: SessionEntry) -> bool:
 
 
 def _answer(session: FetchSession, entry: SessionEntry) -> FetchPartitionData:
+    """Returns an entry's part of the response, and notes the watermarks as sent.
+
+    Without a session id, an idle entry's answer is kept for the next fetch. In an incremental
+    fetch, an entry that got records moves to the end of the reading order.
+    """
     read = entry.read
     assert read is not None
     answer, entry.sent = _partition(read), watermarks_of(read)
@@ -90,6 +106,7 @@ def _failed(partition: int, error: ErrorCode) -> FetchPartitionData:
 
 
 def _partition(read: PartitionRead) -> FetchPartitionData:
+    """Returns the response fields of one partition from its read."""
     if (offsets := read.offsets) is None:
         return _failed(read.target.partition, read.error)
     answer: FetchPartitionData = {

@@ -1,4 +1,8 @@
-"""The partitions that one consumer fetches, and which of them have changed since its last fetch."""
+"""The partitions that one consumer fetches, and which of them have changed since its last fetch.
+
+A *pass* is one round of reading the changed partitions. A read's *bound* is the high watermark, or
+the last stable offset for read_committed.
+"""
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator
@@ -17,7 +21,9 @@ from aquifer_broker.protocol.messages.responses import FetchPartitionData
 
 PAUSE_EVERY: Final = 64
 _RANK: Final = attrgetter("rank")
-_TERMS: Final = attrgetter("partition_max_bytes", "current_leader_epoch", "last_fetched_epoch")
+_READ_PARAMETERS: Final = attrgetter(
+    "partition_max_bytes", "current_leader_epoch", "last_fetched_epoch"
+)
 """Gets all that a read depends on but the offset."""
 
 
@@ -25,8 +31,9 @@ class SessionEntry:
     """One partition of a session.
 
     Attributes:
-        position: As last named by the consumer.
-        topic: What `key` and the partition stood for when they were last looked up.
+        key: The topic's name or id, as in the request.
+        position: The partition's fetch offset and limits, as last sent by the consumer.
+        topic: The topic and partition that the last lookup of `key` found.
         rank: Entries are read in this order.
         read: The last read; between fetches, only one that reached the bound, without its records.
         answer: The response for an idle `read`, kept for the next full fetch.
@@ -62,7 +69,7 @@ class SessionEntry:
         self._unsubscribe: Callable[[], None] | None = None
 
     def watch(self, hosted: Partition | None) -> None:
-        """Lets a partition, instead of the previous one, mark this entry as changed."""
+        """Subscribes to the changes of `hosted`, or of nothing, and ends the previous subscription."""
         if hosted is not self._hosted:
             if self._unsubscribe is not None:
                 self._unsubscribe()
@@ -126,22 +133,27 @@ class FetchSession:
         self.changed.update(self.answered)
 
     async def update(self, call: Call[FetchRequest], *, is_full: bool) -> None:
-        """Applies what a request names and forgets."""
+        """Adds or updates the partitions that a request lists, and removes those that it drops.
+
+        An incremental request lists the partitions to forget. A full request drops all that it does
+        not list.
+        """
         self.is_full, self.answered = is_full, []
-        first_rank, named = next(self._ranks), 0
-        for number, requested in enumerate(call.body.topics, 1):
+        first_rank, partition_count = next(self._ranks), 0
+        for topic_count, requested in enumerate(call.body.topics, 1):
             if requested.partitions:
                 key = requested.topic_key
                 entries = self._entries_of(key)
                 for position in requested.partitions:
                     self._name(entries, key, position)
-                    if not (named := named + 1) % PAUSE_EVERY:
+                    if not (partition_count := partition_count + 1) % PAUSE_EVERY:
                         await call.pace.pause()
-            if not number % PAUSE_EVERY:
+            if not topic_count % PAUSE_EVERY:
                 await call.pace.pause()
         if not is_full:
             await self._forget(call)
         else:
+            # A full request has given a new rank to every entry that it lists.
             unnamed = [entry for entry in self.entries() if entry.rank < first_rank]
             await call.pace.map(self._remove, unnamed)
 
@@ -158,6 +170,7 @@ class FetchSession:
         self.topics, self.changed, self.answered, self.size = {}, set(), [], 0
 
     def _entries_of(self, key: TopicKey) -> dict[int, SessionEntry]:
+        """Returns a topic's entries by partition, and moves the topic to the end of `topics`."""
         entries = self.topics[key] = self.topics.pop(key, {})
         if not entries and isinstance(key, str) and len(key.encode()) > TOPIC_NAME.most:
             self.has_long_name = True
@@ -166,6 +179,10 @@ class FetchSession:
     def _name(
         self, entries: dict[int, SessionEntry], key: TopicKey, position: FetchPartition
     ) -> None:
+        """Adds or updates the entry for a partition that a request lists, and moves it to the end.
+
+        A new entry, or one with a new position, is marked as changed unless it is known to be idle.
+        """
         entry = entries.pop(position.partition, None)
         if entry is None:
             entry = SessionEntry(self, key, position)
@@ -173,15 +190,18 @@ class FetchSession:
             self.changed.add(entry)
         elif (before := entry.position).fetch_offset != position.fetch_offset or before != position:
             entry.position = position
-            if type(before) is not type(position) or _TERMS(before) != _TERMS(position):
+            if type(before) is not type(position) or _READ_PARAMETERS(before) != _READ_PARAMETERS(
+                position
+            ):
                 entry.read = None
             # The usual step of a consumer: it has taken all records, and no more have come.
-            if (
+            is_idle = (
                 entry.read is not None
                 and entry.sent is not None
                 and not entry.has_moved
                 and entry.read.rest_at(position.fetch_offset)
-            ):
+            )
+            if is_idle:
                 entry.answer = None
                 self.changed.discard(entry)
             else:

@@ -42,8 +42,12 @@ class _Slot:
     """A session in the cache.
 
     Attributes:
-        client: The connection that last used it; None once that has ended or turned to another session.
-        cache_key: All that a read depends on, but that no partition reports.
+        client: The connection that last used it; None once that has ended or turned to another
+            session.
+        by_id: Its requests name topics by id.
+        weight: Its share of the cache's capacity, in partitions.
+        is_busy: A request is using it.
+        cache_key: Everything that its reads depend on and whose changes no partition reports.
         topic_changes: The number of changes of single topics that it has taken into account.
     """
 
@@ -60,9 +64,11 @@ class _Slot:
 
 
 class SessionCache:
-    """Keeps sessions while there is room.
+    """Keeps consumers' fetch sessions while there is room. A *slot* holds one session.
 
-    A connection that asks for none gets one too, without an id, so that its idle partitions are not read again.
+    A connection that asks for no session gets one too, without an id, so that its idle partitions
+    are not read again. A session with an id outlives its connection: it is *suspended* until
+    another connection continues it or it is evicted.
     """
 
     def __init__(
@@ -89,7 +95,11 @@ class SessionCache:
     async def serve(
         self, fetch: Handler[FetchRequest, FetchResponse], call: Call[FetchRequest]
     ) -> FetchResponse:
-        """Brings the session up to date, and lets `fetch` answer. A response without a session id was throttled."""
+        """Finds or opens a request's session, applies the request to it, and calls `fetch`.
+
+        A full fetch is served even if the cache has no room, but its session is not kept. A
+        response from `fetch` that lacks a session id is one that a quota has throttled.
+        """
         if replica_id_of(call.body) >= 0:
             return await fetch(call)
         epoch = call.body.session_epoch
@@ -105,12 +115,12 @@ class SessionCache:
             if not (has_room or is_full):
                 return {"error_code": ErrorCode.fetch_session_id_not_found, "responses": ()}
             if epoch == _OPENING and has_room:
-                self._give_id(slot, call)
+                self._assign_id(slot, call)
             elif not session.size:
                 # As in Kafka, a session ends with its last partition.
-                self._take_id(slot)
+                self._remove_id(slot)
             session.epoch = next_session_epoch(epoch)
-            self._check_cache_key(slot, call)
+            self._invalidate_stale_reads(slot, call)
             response = await fetch(call)
             if "session_id" not in response:
                 self._on_throttled(slot, response)
@@ -124,41 +134,51 @@ class SessionCache:
                 self._suspend(slot)
 
     def _slot_for(self, call: Call[FetchRequest], *, is_full: bool) -> _Slot | ErrorCode:
-        """Finds or creates a request's session, and makes it the connection's.
+        """Finds or creates a request's slot and attaches it to the connection, or returns an error.
 
-        A full fetch ends the session that it names.
+        A full fetch ends the session that it names, and reuses the connection's session if that has
+        no id. An incremental fetch must match its session's epoch and way of naming topics. Another
+        principal's session counts as unknown.
         """
         client = call.client
-        named = self._by_id.get(call.body.session_id)
-        if named is not None and named.principal != client.principal:
-            named = None
-        own = self._by_client.get(client)
+        requested = self._by_id.get(call.body.session_id)
+        if requested is not None and requested.principal != client.principal:
+            requested = None
+        attached = self._by_client.get(client)
         if is_full:
-            if named is not None:
-                self._take_id(named)
-            slot = own if own is not None and not own.session.id else _Slot()
-        elif named is None:
+            if requested is not None:
+                self._remove_id(requested)
+            slot = attached if attached is not None and not attached.session.id else _Slot()
+        elif requested is None:
             return ErrorCode.fetch_session_id_not_found
-        elif named.is_busy or named.session.epoch != call.body.session_epoch:
+        elif requested.is_busy or requested.session.epoch != call.body.session_epoch:
             return ErrorCode.invalid_fetch_session_epoch
-        elif named.by_id != (call.version >= TOPIC_IDS_SINCE):
+        elif requested.by_id != (call.version >= TOPIC_IDS_SINCE):
             return ErrorCode.fetch_session_topic_id_error
         else:
-            slot = named
-        if slot is not own:
-            if own is not None:
-                self._suspend(own)
+            slot = requested
+        if slot is not attached:
+            if attached is not None:
+                self._suspend(attached)
             self._unlink(slot)
-            slot.client, slot.unwatch = client, client.watch(partial(self._on_hurry, slot))
+            slot.client, slot.unwatch = (
+                client,
+                client.watch(partial(self._suspend_if_disconnected, slot)),
+            )
             self._by_client[client] = slot
         self._by_client.move_to_end(client)
         return slot
 
-    def _check_cache_key(self, slot: _Slot, call: Call[FetchRequest]) -> None:
+    def _invalidate_stale_reads(self, slot: _Slot, call: Call[FetchRequest]) -> None:
+        """Invalidates the session's earlier reads if something that they depend on has changed.
+
+        If only single topics have changed, and the cache still remembers which, only their reads
+        are invalidated.
+        """
         body, version = call.body, call.version
         cache_key = (
             self._changes,
-            # The port spreads the sessions over the interval.
+            # This changes every `_REREAD_S`. Adding the port staggers the sessions' rereads.
             (self._now_s() + call.client.port) // _REREAD_S,
             self._services.security.cache.index,
             call.client.principal,
@@ -178,18 +198,22 @@ class SessionCache:
         slot.session.take_back_answer()
         # An empty response to a full fetch cannot open a session.
         if slot.session.is_full:
-            self._take_id(slot)
+            self._remove_id(slot)
         response["session_id"] = slot.session.id
 
     def _make_room(self, slot: _Slot) -> bool:
-        """Counts a session if it fits, at the cost of those that are no longer used."""
-        most, weight = FETCH_SESSION_PARTITIONS.most, slot.session.size + _SESSION_WEIGHT
-        if slot.session.has_long_name or weight > most:
+        """Accounts for a session's current size in the cache, and returns False if it does not fit.
+
+        To make room it evicts suspended sessions, and then those unused for `_EVICTABLE_AFTER_S`.
+        Suspended sessions that are unused for so long are evicted in any case.
+        """
+        capacity, weight = FETCH_SESSION_PARTITIONS.most, slot.session.size + _SESSION_WEIGHT
+        if slot.session.has_long_name or weight > capacity:
             return False
         unused_since_s = self._now_s() - _EVICTABLE_AFTER_S
         while self._suspended and (first := next(iter(self._suspended))).used_s < unused_since_s:
             self._drop(first)
-        while self._weight - slot.weight + weight > most:
+        while self._weight - slot.weight + weight > capacity:
             candidates = (other for other in self._by_client.values() if not other.is_busy)
             oldest = next(iter(self._suspended), None) or next(candidates, None)
             if oldest is None or (oldest.client is not None and oldest.used_s >= unused_since_s):
@@ -199,13 +223,14 @@ class SessionCache:
         slot.weight = weight
         return True
 
-    def _give_id(self, slot: _Slot, call: Call[FetchRequest]) -> None:
+    def _assign_id(self, slot: _Slot, call: Call[FetchRequest]) -> None:
         while (session_id := secrets.randbelow(_MAX_ID) + 1) in self._by_id:
             pass
         self._by_id[session_id], slot.session.id = slot, session_id
         slot.principal, slot.by_id = call.client.principal, call.version >= TOPIC_IDS_SINCE
 
-    def _take_id(self, slot: _Slot) -> None:
+    def _remove_id(self, slot: _Slot) -> None:
+        """Removes a session's id. A session without a connection ends with that."""
         if slot.client is None:
             self._drop(slot)
         else:
@@ -235,7 +260,7 @@ class SessionCache:
             del self._by_client[slot.client]
             slot.client = None
 
-    def _on_hurry(self, slot: _Slot) -> None:
+    def _suspend_if_disconnected(self, slot: _Slot) -> None:
         if slot.client is not None and slot.client.gone and not slot.is_busy:
             self._suspend(slot)
 

@@ -1,4 +1,7 @@
-"""A consumer's fetch waits for its partitions to grow (Kafka's DelayedFetch)."""
+"""Lets a consumer's fetch wait for its partitions to grow (Kafka's DelayedFetch).
+
+A read's *bound* is the high watermark, or the last stable offset for read_committed.
+"""
 
 import asyncio
 from math import inf
@@ -19,14 +22,19 @@ async def wait_for_records(
     deadline_s: float,
     client: Client,
 ) -> None:
-    """Returns when enough new bytes are readable, at the deadline, or when the client disconnects."""
+    """Waits until the session's partitions have `missing_bytes` more to read than at their last read.
+
+    It also returns at the deadline, when the client's long polls are ended (as on a disconnect),
+    and when reading a partition again might fail.
+    """
     wakeup = asyncio.Event()
     moved: set[SessionEntry] = set()
     new_bytes: dict[SessionEntry, int] = {}
     is_due = False
 
     def on_moved(entry: SessionEntry) -> None:
-        # An append that is not committed yet must not cost a switch of tasks.
+        # An append that is not committed yet must not wake this task. If `moved` has entries, a
+        # wakeup is already due, so the check is skipped.
         if moved:
             moved.add(entry)
         elif _has_news(entry.read, isolation):
@@ -47,6 +55,7 @@ async def wait_for_records(
         while not (is_due or client.long_polls_ended):
             while moved:
                 entry = moved.pop()
+                # The entry's new count replaces its earlier one.
                 missing_bytes += new_bytes.get(entry, 0)
                 new_bytes[entry] = _new_bytes(entry.read, isolation, missing_bytes)
                 missing_bytes -= new_bytes[entry]
@@ -70,7 +79,7 @@ def _has_news(read: PartitionRead | None, isolation: FetchIsolation) -> bool:
 
 
 def _is_stale(read: PartitionRead) -> bool:
-    """Whether the read might fail now."""
+    """Returns whether the partition has changed so that repeating the read might fail."""
     hosted, before = read.hosted, read.offsets
     return (
         hosted is None
@@ -82,7 +91,11 @@ def _is_stale(read: PartitionRead) -> bool:
 
 
 def _new_bytes(read: PartitionRead | None, isolation: FetchIsolation, missing_bytes: int) -> int:
-    """The bytes committed since a read; all that are missing if it would now fail or be cut short."""
+    """Returns the bytes that became readable since `read`, up to the partition's limit.
+
+    It returns `missing_bytes`, which ends the wait, if reading again might fail, if the new records
+    span a segment roll, or if any new batch is enough.
+    """
     if read is None or read.hosted is None or read.offsets is None:
         return 0
     if _is_stale(read):

@@ -35,9 +35,18 @@ class DescribeGroupsHandler(ApiHandler):
     async def __call__(self, call: Call[DescribeGroupsRequest]) -> DescribeGroupsResponse:
         """Members, state and assignments of groups."""
         group_ids = in_turns(dict.fromkeys(call.body.groups))
-        return {"groups": [await self._one(group_id, call.version) async for group_id in group_ids]}
+        return {
+            "groups": [
+                await self._describe_group(group_id, call.version) async for group_id in group_ids
+            ]
+        }
 
-    async def _one(self, group_id: str, version: int) -> DescribeGroupsDescribedGroup:
+    async def _describe_group(self, group_id: str, version: int) -> DescribeGroupsDescribedGroup:
+        """Describes one classic group.
+
+        An id that has only committed offsets is an empty group. Any other id, including that of a
+        consumer or share group, is a dead group, and from v6 on gets GROUP_ID_NOT_FOUND.
+        """
         groups = self._services.groups
         error = await groups.load(group_id)
         group = groups.get(group_id)
@@ -66,23 +75,29 @@ class ListGroupsHandler(ApiHandler):
     """Handles ListGroups v0 to v5."""
 
     async def __call__(self, call: Call[ListGroupsRequest]) -> ListGroupsResponse:
-        """Groups that this broker coordinates, including those with only offsets."""
+        """Lists the groups that this broker coordinates and that pass the request's filters.
+
+        They are the classic groups, the ids that have only committed offsets, and the consumer and
+        share groups.
+        """
         groups = self._services.groups
         try:
-            stored = await groups.offsets.list_groups()
-            others = await groups.load_all()
+            ids_with_offsets = await groups.offsets.list_groups()
+            heartbeat_groups = await groups.load_all()
         except Exception as failure:
             logger.warning("groups_not_listed", error=str(failure))
             code = coordinator_error_code(failure, ErrorCode.coordinator_load_in_progress)
             return {"error_code": code, "groups": ()}
-        here = {group.group_id: group for group in groups.groups()}
-        others = {key: group for key, group in others.items() if key not in here}
-        listed = [_listed(group_id, group) for group_id, group in here.items()]
+        classic_groups = {group.group_id: group for group in groups.groups()}
+        heartbeat_groups = {
+            key: group for key, group in heartbeat_groups.items() if key not in classic_groups
+        }
+        listed = [_listed(group_id, group) for group_id, group in classic_groups.items()]
         listed += [
             _listed(group_id, None)
-            async for group_id in in_turns(stored)
-            if group_id not in here
-            and group_id not in others
+            async for group_id in in_turns(ids_with_offsets)
+            if group_id not in classic_groups
+            and group_id not in heartbeat_groups
             and self._services.placement.refusal(group_id) is ErrorCode.none
         ]
         listed += [
@@ -92,7 +107,7 @@ class ListGroupsHandler(ApiHandler):
                 "group_state": group.state,
                 "group_type": group.kind,
             }
-            for group_id, group in others.items()
+            for group_id, group in heartbeat_groups.items()
         ]
         states = {state.lower() for state in call.body.states_filter}
         types = {kind.lower() for kind in call.body.types_filter}
@@ -125,6 +140,7 @@ class DeleteGroupsHandler(ApiHandler):
 
 
 def _described(group_id: str, error: ErrorCode, state: GroupState) -> DescribeGroupsDescribedGroup:
+    """Returns a group's description without its protocol and members."""
     missing = error is ErrorCode.group_id_not_found
     return {
         "error_code": error,
@@ -138,9 +154,10 @@ def _described(group_id: str, error: ErrorCode, state: GroupState) -> DescribeGr
 
 
 def _members(group: Group) -> list[DescribedGroupMember]:
-    """Describes the members. As in Kafka, only a stable group shows subscriptions.
+    """Describes a group's members.
 
-    A rebalancing one shows the last assignments.
+    As in Kafka, only a stable group shows their subscriptions. A rebalancing group shows their last
+    assignments.
     """
     is_stable = group.state is GroupState.STABLE
     return [
