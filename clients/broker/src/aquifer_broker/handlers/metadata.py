@@ -1,4 +1,9 @@
-"""Metadata, ApiVersions, DescribeCluster and DescribeTopicPartitions."""
+"""Metadata, ApiVersions, DescribeCluster and DescribeTopicPartitions.
+
+The *view* is this broker's copy of the cluster's metadata, and can change whenever a handler
+awaits. `shown` collects the leader ids of the topics in a Metadata response, so that the response's
+list of brokers can include them.
+"""
 
 import re
 from collections.abc import Callable, Sequence
@@ -52,14 +57,15 @@ class ApiVersionsHandler:
     """Handles ApiVersions v0 to v4."""
 
     async def __call__(self, call: Call[ApiVersionsRequest]) -> ApiVersionsResponse:
-        """Lists the version table."""
+        """Lists the supported API versions and features, and notes what the request shows of the client."""
         error, call.client.asked_versions = ErrorCode.none, True
         if call.version >= 3:
-            texts = (call.body.client_software_name, call.body.client_software_version)
-            if not all(_SOFTWARE.fullmatch(text) for text in texts):
+            name_and_version = (call.body.client_software_name, call.body.client_software_version)
+            if not all(_SOFTWARE.fullmatch(text) for text in name_and_version):
                 error = ErrorCode.invalid_request
-            # It logs a warning for every response with a throttle time.
-            call.client.may_pause &= not texts[0].startswith("kafka-python")
+            # kafka-python logs a warning for every response with a throttle time, so it is never
+            # asked to pause for pacing.
+            call.client.may_pause &= not name_and_version[0].startswith("kafka-python")
         return {
             "error_code": error,
             "api_keys": [
@@ -95,12 +101,13 @@ class MetadataHandler:
         """Describes brokers and topics; unknown topics are created when both sides allow it."""
         view = self._services.view
         while True:
-            before = view.brokers
+            brokers_before = view.brokers
             shown: _Shown = []
             topics = await self._topics(call, shown)
             brokers = self._brokers(call.client.listener, shown)
-            # The view can change at each pause, and KafkaJS waits five minutes for a leader that is not listed.
-            if view.brokers is before or _lists_leaders(brokers, shown):
+            # If the brokers changed meanwhile and a shown leader is not listed, start again: KafkaJS
+            # would wait five minutes for that leader.
+            if view.brokers is brokers_before or _lists_leaders(brokers, shown):
                 break
         return {
             "brokers": brokers,
@@ -111,9 +118,11 @@ class MetadataHandler:
         }
 
     def _brokers(self, listener: str, shown: _Shown) -> list[MetadataResponseBroker]:
-        """The live brokers or, if every lease has expired, this one.
+        """Returns the brokers to list: the live ones on `listener`, or else this broker alone.
 
-        librdkafka forgets the brokers that a response omits, and does not reconnect if none is left.
+        Idle brokers that clients may be unable to use are left out, unless they are shown as
+        leaders. The list must not be empty even if every lease has expired, because librdkafka
+        forgets the brokers that a response omits, and does not reconnect if none is left.
         """
         view = self._services.view
         if unlisted := self._idle_held_back():
@@ -129,9 +138,12 @@ class MetadataHandler:
         return [entry for entry in entries if entry is not None]
 
     def _idle_held_back(self) -> set[int]:
-        """The other brokers that are held back and lead nothing.
+        """Returns the ids of the other brokers that are held back and lead nothing.
 
-        Clients send some requests to any listed broker, and give up if it refuses their login.
+        A broker is *held back* if it has withdrawn because clients may be unable to use it, for
+        example if it lacks their login. It should not be listed, since clients send some requests
+        to any listed broker, and give up if it refuses their login. The result is cached for each
+        version of the view.
         """
         view = self._services.view
         if self._unlisted[0] != view.version:
@@ -148,6 +160,11 @@ class MetadataHandler:
     async def _topics(
         self, call: Call[MetadataRequest], shown: _Shown
     ) -> list[MetadataResponseTopic]:
+        """Returns the entries of the requested topics, or of all topics if the request names none.
+
+        Unknown topics are first created, if that is allowed. A read replica instead waits for them,
+        since its source cluster may have just created them.
+        """
         requested, allows = call.body.topics, call.allows_topic or (lambda _: True)
         if requested is None or (call.version == 0 and not requested):
             return await self._describe_all(call, allows, shown)
@@ -171,6 +188,7 @@ class MetadataHandler:
     async def _describe_all(
         self, call: Call, allows: Callable[[str], bool], shown: _Shown
     ) -> list[MetadataResponseTopic]:
+        """Returns the entries of all topics that `allows` accepts, and adds their leaders to `shown`."""
         entries = []
         for topic in tuple(self._services.view.topics.values()):
             if allows(topic.name):
@@ -183,7 +201,7 @@ class MetadataHandler:
         missing: list[str] = []
 
         def note(requested: MetadataRequestTopic) -> None:
-            # Kafka reports its metadata log as unknown, not as refused.
+            # Creating Kafka's metadata log would be refused, but Kafka reports it as unknown.
             if not (name := requested.name) or name == KRAFT_LOG:
                 return
             if self._services.find_topic(requested.topic_key) is None and not check_topic_name(
@@ -210,6 +228,7 @@ class MetadataHandler:
     def _unknown(
         self, requested: MetadataRequestTopic, errors: dict[str, ErrorCode]
     ) -> MetadataResponseTopic:
+        """Returns the entry of a topic that does not exist; `errors` has the outcomes of creations."""
         # Kafka sent an empty name for an unknown id until names became nullable in v12.
         name, topic_id = requested.name or "", requested.topic_id
         if topic_id is not None:
@@ -221,6 +240,7 @@ class MetadataHandler:
         return {"error_code": error, "name": name, "topic_id": topic_id, "partitions": ()}
 
     async def _describe(self, topic: TopicInfo, call: Call, shown: _Shown) -> MetadataResponseTopic:
+        """Returns the entry of an existing topic, and adds its partitions' leaders to `shown`."""
         described = await self._cache.partitions(topic, call)
         shown.append(described.leaders)
         return {
@@ -238,18 +258,26 @@ class DescribeTopicPartitionsHandler(ApiHandler):
     async def __call__(
         self, call: Call[DescribeTopicPartitionsRequest]
     ) -> DescribeTopicPartitionsResponse:
-        """Describes one page of partitions, ordered by topic name and partition."""
+        """Describes one page of partitions, ordered by topic name and partition.
+
+        The page begins at the request's cursor, and has room for at least one partition. If more
+        partitions follow, the response has the next cursor.
+        """
         view, cursor = self._services.view, call.body.cursor
-        named = {topic.name for topic in call.body.topics}
+        requested_names = {topic.name for topic in call.body.topics}
         first_topic, first_index = (
             (cursor.topic_name, cursor.partition_index) if cursor else ("", 0)
         )
-        if first_index < 0 or (cursor and named and first_topic not in named):
-            return {"topics": [_failed_topic(name, ErrorCode.invalid_request) for name in named]}
+        if first_index < 0 or (cursor and requested_names and first_topic not in requested_names):
+            return {
+                "topics": [
+                    _failed_topic(name, ErrorCode.invalid_request) for name in requested_names
+                ]
+            }
         limit = self._services.config.max_described_partitions
-        room = max(1, min(call.body.response_partition_limit, limit))
+        remaining_partitions = max(1, min(call.body.response_partition_limit, limit))
         topics: list[DescribeTopicPartitionsResponseTopic] = []
-        for name in sorted(name for name in named or view.topics if name >= first_topic):
+        for name in sorted(name for name in requested_names or view.topics if name >= first_topic):
             await call.pace.pause()
             if call.allows_topic is not None and not call.allows_topic(name):
                 continue
@@ -258,21 +286,25 @@ class DescribeTopicPartitionsHandler(ApiHandler):
                 topics.append(_failed_topic(name, ErrorCode.unknown_topic_or_partition))
                 continue
             start = first_index if name == first_topic else 0
-            page = topic.partitions[start : start + room]
-            if room:
+            page = topic.partitions[start : start + remaining_partitions]
+            if remaining_partitions:
                 topics.append(self._describe(topic, page, call.client.listener))
-            if start + room < len(topic.partitions):
+            if start + remaining_partitions < len(topic.partitions):
                 return {
                     "topics": topics,
-                    "next_cursor": {"topic_name": name, "partition_index": start + room},
+                    "next_cursor": {
+                        "topic_name": name,
+                        "partition_index": start + remaining_partitions,
+                    },
                 }
-            room -= len(page)
+            remaining_partitions -= len(page)
         return {"topics": topics}
 
     def _describe(
         self, topic: TopicInfo, page: tuple[PartitionInfo, ...], listener: str
     ) -> DescribeTopicPartitionsResponseTopic:
-        place = kind_of(topic.configs).placement(self._services.view, topic)
+        """Returns a topic's entry for the partitions in `page`, with the replicas shown to clients."""
+        as_shown = kind_of(topic.configs).placement(self._services.view, topic)
         partitions: list[DescribeTopicPartitionsResponsePartition] = [
             {
                 **partition_entry(self._services.view.brokers, info, listener),
@@ -280,7 +312,7 @@ class DescribeTopicPartitionsHandler(ApiHandler):
                 "eligible_leader_replicas": (),
                 "last_known_elr": info.last_known_isr if info.leader == NO_LEADER else (),
             }
-            for info in map(place, page)
+            for info in map(as_shown, page)
         ]
         return {
             "error_code": ErrorCode.none,
@@ -327,7 +359,7 @@ class DescribeClusterHandler(ApiHandler):
 
 
 def _broker_entry(broker: BrokerInfo, listener: str) -> MetadataResponseBroker | None:
-    """A broker as reached through a listener; None: not reachable there."""
+    """Returns a broker's entry with its address on `listener`, or None if it has none there."""
     endpoint = broker.endpoint(listener)
     if endpoint is None:
         return None

@@ -57,8 +57,9 @@ class FindCoordinatorHandler(ApiHandler):
         return {"coordinators": [{"key": key, **await self._find(call, key)} async for key in keys]}
 
     async def _find(self, call: Call[FindCoordinatorRequest], key: str) -> _Found:
+        """Returns the address of the coordinator of a group id or transactional id, or an error."""
         key_type = call.body.key_type
-        missing: _Found = {
+        no_coordinator: _Found = {
             "node_id": -1,
             "host": "",
             "port": -1,
@@ -67,18 +68,23 @@ class FindCoordinatorHandler(ApiHandler):
         }
         if key_type not in (_KeyType.GROUP, _KeyType.TRANSACTION):
             message = f"unknown coordinator type {key_type}"
-            return {**missing, "error_code": ErrorCode.invalid_request, "error_message": message}
-        # Unlike most later responses, this one has a message that can name the limit.
+            return {
+                **no_coordinator,
+                "error_code": ErrorCode.invalid_request,
+                "error_message": message,
+            }
+        # An id that is too long is refused here, because this response has a message that can name
+        # the limit, and most of the client's later responses do not.
         try:
             if key_type == _KeyType.GROUP:
                 await self._services.groups.check_id(key)
             else:
                 check(TRANSACTIONAL_ID, len(key.encode()), ErrorCode.invalid_request)
         except Exception as error:
-            return {**missing, **error_fields(error)}
+            return {**no_coordinator, **error_fields(error)}
         broker = self._services.placement.coordinator(key)
         if broker is None or (endpoint := broker.endpoint(call.client.listener)) is None:
-            return missing
+            return no_coordinator
         return {
             "node_id": broker.broker_id,
             "host": endpoint.host,
@@ -91,7 +97,7 @@ class JoinGroupHandler(ApiHandler):
     """Handles JoinGroup v0 to v9."""
 
     async def __call__(self, call: Call[JoinGroupRequest]) -> JoinGroupResponse:
-        """Waits for the rebalance."""
+        """Adds the member to its group, and responds when the rebalance has formed a generation."""
         body = call.body
         session_timeout_ms = millis(body.session_timeout)
         # v0 had one timeout for both.
@@ -137,7 +143,7 @@ class SyncGroupHandler(ApiHandler):
     """Handles SyncGroup v0 to v5."""
 
     async def __call__(self, call: Call[SyncGroupRequest]) -> SyncGroupResponse:
-        """Waits for the leader's assignment."""
+        """Returns the member's assignment, once the group's leader has sent the assignments."""
         body = call.body
         # From v5 the client sends the protocol that it expects (KIP-559).
         if call.version >= 5 and (body.protocol_type is None or body.protocol_name is None):
@@ -171,7 +177,8 @@ class HeartbeatHandler(ApiHandler):
         groups = self._services.groups
         code = await groups.load(body.group_id)
         if code is ErrorCode.coordinator_load_in_progress:
-            # As in Kafka: clients do not expect this code, and sessions start when the group is loaded.
+            # As in Kafka, the heartbeat succeeds: clients do not expect that error here, and the
+            # members' sessions start only when the group is loaded.
             return {"error_code": ErrorCode.none}
         return {
             "error_code": code
@@ -183,7 +190,10 @@ class LeaveGroupHandler(ApiHandler):
     """Handles LeaveGroup v0 to v5."""
 
     async def __call__(self, call: Call[LeaveGroupRequest]) -> LeaveGroupResponse:
-        """Remove members; up to v2 a request has exactly one."""
+        """Removes members from a group, and stores the group if any has left.
+
+        Up to v2 a request has exactly one member, whose error is that of the whole response.
+        """
         body = call.body
         is_batch = call.version >= _BATCHED_MEMBERS_SINCE
         leaving = (

@@ -45,6 +45,8 @@ from aquifer_broker.protocol.messages.responses import (
 
 logger = structlog.get_logger(__name__)
 
+_CLASSIC_MEMBER: Final = 0
+_CONSUMER_MEMBER: Final = 1
 _NOT_REPORTED: Final = -(2**31)
 """Kafka's default for authorized operations. `authorization.operations` replaces it on request."""
 
@@ -85,7 +87,10 @@ class GroupHeartbeatHandlers:
     async def _serve(
         self, group_id: str, kind: GroupType, request: Heartbeat
     ) -> ConsumerGroupHeartbeatResponse:
-        """Returns the response, which has the same keys in both APIs."""
+        """Validates and applies a heartbeat, and returns the response, which both APIs share.
+
+        A negative member epoch means that the member has left, so it gets no heartbeat interval.
+        """
         settings = self._groups.configs.membership(group_id, kind)
         try:
             self._validate(group_id, kind, request, settings.assignors)
@@ -113,6 +118,11 @@ class GroupHeartbeatHandlers:
     def _validate(
         self, group_id: str, kind: GroupType, request: Heartbeat, assignors: tuple[str, ...]
     ) -> None:
+        """Raises if a heartbeat's fields are invalid for its member epoch.
+
+        `JOIN_EPOCH` (0) joins the group, `LEAVE_EPOCH` (-1) leaves it, and `STATIC_LEAVE_EPOCH`
+        (-2) is only for a static member. `assignors` are the names that the group allows.
+        """
         names = (group_id, request.member_id, request.instance_id, request.rack_id)
         if any(name is not None and not name.strip() for name in names):
             raise InvalidRequestError("group, member, instance and rack ids must not be empty")
@@ -142,6 +152,7 @@ class GroupHeartbeatHandlers:
 
 
 def _consumer_heartbeat(call: Call[ConsumerGroupHeartbeatRequest]) -> Heartbeat:
+    """Converts a ConsumerGroupHeartbeat request, and generates the id of a new v0 member."""
     body, owned = call.body, None
     timeout_ms, names = millis(body.rebalance_timeout), body.subscribed_topic_names
     if body.topic_partitions is not None:
@@ -201,7 +212,10 @@ class GroupDescribeHandlers:
     async def consumer(
         self, call: Call[ConsumerGroupDescribeRequest]
     ) -> ConsumerGroupDescribeResponse:
-        """GROUP_ID_NOT_FOUND for a classic group makes clients fall back to DescribeGroups."""
+        """Describes consumer groups.
+
+        A classic group gets GROUP_ID_NOT_FOUND, which makes clients fall back to DescribeGroups.
+        """
         groups = await self._describe(call.body.group_ids, GroupType.CONSUMER, self._consumer)
         return {"groups": [{**fields, "members": members} for fields, members in groups]}
 
@@ -219,6 +233,10 @@ class GroupDescribeHandlers:
     async def _one[Described](
         self, group_id: str, kind: GroupType, describe: Callable[[Member], Described]
     ) -> tuple[_GroupFields, list[Described]]:
+        """Returns a group's fields and its members, each converted by `describe`.
+
+        If the group cannot be found or is not of this `kind`, the fields carry the error.
+        """
         try:
             group = await self._services.groups.require(group_id, kind)
         except Exception as error:
@@ -242,7 +260,7 @@ class GroupDescribeHandlers:
             "authorized_operations": _NOT_REPORTED,
         }
         members = [describe(member) for member in group.members.values()]
-        # One group can take long to describe.
+        # One group can take long to describe, so other requests get a turn after each.
         await asyncio.sleep(0)
         return fields, members
 
@@ -263,7 +281,10 @@ class GroupDescribeHandlers:
             "instance_id": member.instance_id,
             "subscribed_topic_regex": member.regex,
             "target_assignment": self._assignment(member.target),
-            "member_type": 0 if member.classic_session_timeout_ms else 1,
+            # Only a member that uses the classic protocol has that timeout.
+            "member_type": _CLASSIC_MEMBER
+            if member.classic_session_timeout_ms
+            else _CONSUMER_MEMBER,
         }
 
     def _assignment(self, partitions: set[PartitionKey]) -> ConsumerGroupDescribeAssignment:

@@ -70,7 +70,10 @@ class OffsetCommitting[Body: OffsetCommitRequest | TxnOffsetCommitRequest](ApiHa
     async def _results(
         self, call: Call[Body], retention_ms: int | None
     ) -> list[list[OffsetCommitResponsePartition]]:
-        """Commits the valid offsets, which share one result. Returns the results of each topic."""
+        """Commits a request's valid offsets together, and returns the partitions' results by topic.
+
+        An invalid offset gets its own error. The valid ones all get the outcome of the one commit.
+        """
         topics: Sequence[_CommittedTopic] = call.body.topics
         offsets: dict[tuple[str, int], GroupOffset] = {}
         results: list[list[OffsetCommitResponsePartition]] = []
@@ -106,7 +109,7 @@ class OffsetCommitting[Body: OffsetCommitRequest | TxnOffsetCommitRequest](ApiHa
         retention_ms: int | None,
         offsets: dict[tuple[str, int], GroupOffset],
     ) -> ErrorCode:
-        """Adds a partition's offset to `offsets`, or returns why it is not valid."""
+        """Adds a partition's offset to `offsets` if it is valid; returns NONE, or why it is not."""
         topic = self._services.find_topic(requested.topic_key)
         if topic is None and requested.name is None:
             return ErrorCode.unknown_topic_id
@@ -144,6 +147,11 @@ class OffsetCommitHandler(OffsetCommitting[OffsetCommitRequest]):
     async def _commit(
         self, call: Call[OffsetCommitRequest], offsets: Sequence[GroupOffset]
     ) -> ErrorCode:
+        """Commits the offsets for the request's member, and returns the error code.
+
+        A member of the consumer protocol (KIP-848) needs v9 or later, which carries its member
+        epoch.
+        """
         body = call.body
         identity = MemberIdentity(
             member_id=body.member_id, group_instance_id=body.group_instance_id
@@ -193,17 +201,19 @@ class OffsetFetchHandler(ApiHandler):
     async def _groups(
         self, asked: Sequence[OffsetFetchRequestGroup], *, stable: bool
     ) -> list[OffsetFetchResponseGroup]:
-        """Answers for each group. Once the response is full, the remaining groups are refused."""
+        """Returns the offsets of each group, and refuses the groups that follow a full response."""
         answers: list[OffsetFetchResponseGroup] = []
-        size_bytes, full = 0, ErrorCode.none
+        size_bytes, limit_error = 0, ErrorCode.none
         async for group in in_turns(asked):
             try:
-                if not full:
+                if not limit_error:
                     check(OFFSET_FETCH, size_bytes, ErrorCode.invalid_request)
             except GroupLimitError as error:
-                full = limit_code(group.group_id, error)
-            if full:
-                answers.append({"group_id": group.group_id, "topics": (), "error_code": full})
+                limit_error = limit_code(group.group_id, error)
+            if limit_error:
+                answers.append(
+                    {"group_id": group.group_id, "topics": (), "error_code": limit_error}
+                )
                 continue
             answers.append(await self._group(group, stable=stable))
             size_bytes += sum(
@@ -216,25 +226,33 @@ class OffsetFetchHandler(ApiHandler):
     async def _group(
         self, asked: OffsetFetchRequest | OffsetFetchRequestGroup, *, stable: bool
     ) -> OffsetFetchResponseGroup:
-        """Answers for one group, which up to v7 the request itself names."""
-        named = None if asked.topics is None else distinct_topics(asked.topics)
+        """Returns one group's committed offsets, for the requested topics or for all.
+
+        Up to v7 the request itself names the group. With `stable`, a partition that has offsets
+        pending in a transaction gets UNSTABLE_OFFSET_COMMIT.
+        """
+        requested_topics = None if asked.topics is None else distinct_topics(asked.topics)
         error = self._services.placement.refusal(asked.group_id) or await self._check_member(asked)
         if error is ErrorCode.coordinator_not_available:
             error = _RETRY_OFFSET_FETCH
-        found: list[GroupOffset] = []
+        committed: list[GroupOffset] = []
         pending: set[tuple[str, int]] = set()
         if error is ErrorCode.none:
             try:
                 await self._services.groups.check_id(asked.group_id)
                 if stable:
                     pending = await self._services.transactions.offsets.pending(asked.group_id)
-                found = await self._fetch(asked.group_id, named)
+                committed = await self._fetch(asked.group_id, requested_topics)
             except GroupLimitError as failure:
                 error = limit_code(asked.group_id, failure)
             except Exception as failure:
                 logger.warning("offsets_not_fetched", group=asked.group_id, error=str(failure))
                 error = coordinator_error_code(failure, _RETRY_OFFSET_FETCH)
-        topics = self._all(found) if named is None else self._named_topics(named, found)
+        topics = (
+            self._all(committed)
+            if requested_topics is None
+            else self._named_topics(requested_topics, committed)
+        )
         if pending:
             self._mark_unstable(topics, pending)
         return {"group_id": asked.group_id, "topics": topics, "error_code": error}
@@ -242,6 +260,7 @@ class OffsetFetchHandler(ApiHandler):
     def _mark_unstable(
         self, topics: Iterable[OffsetFetchResponseTopics], pending: set[tuple[str, int]]
     ) -> None:
+        """Replaces the offsets of the `pending` partitions in `topics` by UNSTABLE_OFFSET_COMMIT."""
         for entry in topics:
             key = entry["name"] if "name" in entry else to_uuid(entry["topic_id"])
             topic = self._services.find_topic(key)
@@ -253,7 +272,10 @@ class OffsetFetchHandler(ApiHandler):
     async def _check_member(
         self, requested: OffsetFetchRequest | OffsetFetchRequestGroup
     ) -> ErrorCode:
-        """Checks the member epoch. From v9, members of a consumer group identify themselves."""
+        """Checks the member epoch that a consumer group's member sends from v9 on; returns the code.
+
+        A request that names no member, or is not for a consumer or share group, needs no check.
+        """
         if isinstance(requested, OffsetFetchRequest):
             return ErrorCode.none
         if not requested.member_id or requested.member_epoch < 0:
@@ -267,6 +289,7 @@ class OffsetFetchHandler(ApiHandler):
     async def _fetch(
         self, group_id: str, named: Iterable[OffsetFetchTopic] | None
     ) -> list[GroupOffset]:
+        """Reads a group's committed offsets for the known topics in `named`, or all if it is None."""
         if named is None:
             return await self._services.groups.offsets.fetch_offsets(group_id, None)
         partitions = [
@@ -282,6 +305,10 @@ class OffsetFetchHandler(ApiHandler):
     def _named_topics(
         self, named: Iterable[OffsetFetchTopic], found: Sequence[GroupOffset]
     ) -> list[OffsetFetchResponseTopics]:
+        """Returns a result for every requested partition: its offset in `found`, or -1.
+
+        An unknown topic is an error only if it was requested by id.
+        """
         by_partition = {(offset.topic, offset.partition): offset for offset in found}
         topics: list[OffsetFetchResponseTopics] = []
         for requested in named:
@@ -300,6 +327,7 @@ class OffsetFetchHandler(ApiHandler):
         return topics
 
     def _all(self, found: Sequence[GroupOffset]) -> list[OffsetFetchResponseTopics]:
+        """Groups all of a group's committed offsets by topic, leaving out deleted topics."""
         by_topic: dict[str, list[OffsetFetchResponsePartitions]] = {}
         for offset in found:
             by_topic.setdefault(offset.topic, []).append(
@@ -321,21 +349,23 @@ class OffsetDeleteHandler(ApiHandler):
         """Deletes offsets of topics that no member consumes."""
         body = call.body
         names = {topic.name for topic in body.topics}
-        codes = {name: ErrorCode.unknown_topic_or_partition for name in names if _is_no_topic(name)}
+        topic_errors = {
+            name: ErrorCode.unknown_topic_or_partition for name in names if _is_no_topic(name)
+        }
         try:
             groups = self._services.groups
             async with groups.writing(body.group_id):
                 coordination = self._services.placement.coordination(body.group_id)
                 error, subscribed = await self._refusal(body.group_id, names)
-                codes |= dict.fromkeys(subscribed, ErrorCode.group_subscribed_to_topic)
-                free = {
+                topic_errors |= dict.fromkeys(subscribed, ErrorCode.group_subscribed_to_topic)
+                deletable = {
                     (topic.name, partition.partition_index): None
                     for topic in body.topics
-                    if topic.name not in codes
+                    if topic.name not in topic_errors
                     for partition in topic.partitions
                 }
                 if error is ErrorCode.none:
-                    await groups.delete_offsets(body.group_id, list(free), coordination)
+                    await groups.delete_offsets(body.group_id, list(deletable), coordination)
         except GroupLimitError as failure:
             error = limit_code(body.group_id, failure)
         except Exception as failure:
@@ -351,7 +381,7 @@ class OffsetDeleteHandler(ApiHandler):
                     "partitions": [
                         {
                             "partition_index": partition.partition_index,
-                            "error_code": codes.get(topic.name, ErrorCode.none),
+                            "error_code": topic_errors.get(topic.name, ErrorCode.none),
                         }
                         for partition in topic.partitions
                     ],
@@ -361,21 +391,28 @@ class OffsetDeleteHandler(ApiHandler):
         }
 
     async def _refusal(self, group_id: str, names: set[str]) -> tuple[ErrorCode, set[str]]:
-        """The group's error, and which of the topics its members subscribe to; all if that is unknown."""
+        """Returns the error for the whole group, and the topics whose offsets must not be deleted.
+
+        Those are the topics in `names` to which a member subscribes, or all of them if the
+        subscriptions are unknown.
+        """
         groups = self._services.groups
         has_offsets = await groups.offsets.has_offsets(group_id)
-        usage, classic = await groups.usage(group_id), groups.get(group_id)
+        usage, classic_group = await groups.usage(group_id), groups.get(group_id)
         if usage is None:
-            is_known = has_offsets or classic is not None
+            is_known = has_offsets or classic_group is not None
             return ErrorCode.none if is_known else ErrorCode.group_id_not_found, set()
         if usage.kind == GroupType.SHARE:
             return ErrorCode.group_id_not_found, set()
         if not usage.is_empty and usage.protocol_type != CONSUMER_PROTOCOL:
             return ErrorCode.non_empty_group, set()
         topics = usage.topics
-        if topics is None and classic is not None:
-            # A rebalance suspends expiry, but not deletion on request.
-            subscriptions = {member.metadata(classic.protocol_name) for member in classic.members}
+        if topics is None and classic_group is not None:
+            # During a rebalance `usage` has no topics, which suspends the expiry of offsets. A
+            # requested deletion should still work, so the members' subscriptions are read here.
+            subscriptions = {
+                member.metadata(classic_group.protocol_name) for member in classic_group.members
+            }
             topics = await asyncio.to_thread(topics_of, subscriptions)
         return ErrorCode.none, names if topics is None else names & topics
 

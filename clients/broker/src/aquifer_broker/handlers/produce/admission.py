@@ -26,7 +26,11 @@ _MAX_NAMED_RECORDS: Final = 1000
 
 
 class BatchAdmission:
-    """Makes Kafka's checks of a batch for every kind of topic, one batch at a time and in the order of the calls."""
+    """Makes Kafka's checks on the batches of one Produce request, for every kind of topic.
+
+    Batches are checked one at a time, in the order of the calls. `_work` limits the request's
+    processing in all, and makes it yield to other requests now and then.
+    """
 
     __slots__ = ("_allow_zstd", "_id", "_lock", "_now_ms", "_records_to_name", "_repeats", "_work")
 
@@ -48,9 +52,12 @@ class BatchAdmission:
     async def validate_plain(
         self, batches: Iterable[bytes | None], config: LogConfig
     ) -> list[BatchHeader]:
-        """Returns the headers of the leading batches that pass all checks unchanged.
+        """Validates batches in one step, and returns the headers of the leading ones that are plain.
 
-        The next one needs `check_repeats` and `validate`.
+        A *plain* batch passes all checks and is stored unchanged. The caller must pass the batch
+        that ends the list to `check_repeats` and `validate`, which report any error. The list is
+        empty for a transactional request, and for one that repeats a partition too often or has
+        used up its budget.
         """
         if self._repeats or self._lock is not None:
             return []
@@ -63,11 +70,12 @@ class BatchAdmission:
         return self._work.run_inline(INLINE, plain_headers, batches, config, self._now_ms)
 
     async def validate(self, records: bytes, config: LogConfig) -> RecordBatch:
-        """Checks the format, size, timestamps, keys and transactional id.
+        """Checks a batch's format, size, timestamps, keys and transactional id, and returns the batch.
 
-        The sequencer checks producer and transaction state.
+        Producer and transaction state are checked later, where offsets are assigned.
 
-        The errors of a request name 1,000 records in all, and then one each.
+        An error lists the invalid records. Once a request's errors have listed 1,000 records, each
+        further error lists only one.
         """
         if self._lock is not None:
             await self._lock.acquire()
@@ -91,8 +99,9 @@ class BatchAdmission:
 
 
 def _batches_by_partition(body: ProduceRequest) -> Mapping[tuple[TopicKey, int], int] | None:
-    """Counts the batches of each partition. Returns None if none exceeds the limit."""
+    """Returns the number of batches for each partition, or None if none has too many."""
     indexes = [data.index for topic in body.topic_data for data in topic.partition_data]
+    # A quick test that ignores topics: with few repeated indexes, no partition can exceed the limit.
     if len(indexes) - len(set(indexes)) < BATCHES_PER_PARTITION.most:
         return None
     counts = Counter(

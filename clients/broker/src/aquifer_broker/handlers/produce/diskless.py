@@ -1,4 +1,8 @@
-"""The diskless partitions of a Produce request."""
+"""Writes the diskless partitions of a Produce request.
+
+A broker has one WAL writer for leader-based topics and one for coordinated topics. A *run* is
+consecutive batches of one topic that are validated and buffered in one step.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -39,7 +43,9 @@ _NOT_ADDED: Final = CommitResult(
 
 
 class DisklessWrites:
-    """Hands batches to the WAL writer. Any broker can do that.
+    """Hands the diskless batches of one request to the WAL writers.
+
+    Any broker can do that, whether or not it hosts the partition.
 
     Attributes:
         batches: The batches handed over so far.
@@ -56,7 +62,9 @@ class DisklessWrites:
         self._additions: dict[TopicIdPartition, Addition] = {}
 
     def destination(self, topic: TopicInfo) -> tuple[LogConfig, WalWriter]:
-        """The config that a topic's batches must meet, and their writer.
+        """Returns the log config that a topic's batches must meet, and the WAL writer that takes them.
+
+        The result for the last topic is cached.
 
         Raises:
             UnavailableError: This broker cannot write WAL files.
@@ -75,13 +83,17 @@ class DisklessWrites:
         return self._configured[1]
 
     def config_for_runs(self, topic: TopicInfo) -> LogConfig | None:
-        """The config of `destination`, unless that fails or a batch may have to `drain` first."""
+        """Returns a topic's log config if its batches may be added in runs, and otherwise None.
+
+        They may not if this broker cannot write them, or if a batch may have to wait (`drain`) for
+        earlier ones in the leader-based writer.
+        """
         try:
             config, writer = self.destination(topic)
         except AquiferError:
             return None
-        former = self._services.wal_writers.get(Sequencer.LEADER, writer)
-        return config if former is writer or former.is_empty else None
+        leader_based_writer = self._services.wal_writers.get(Sequencer.LEADER, writer)
+        return config if leader_based_writer is writer or leader_based_writer.is_empty else None
 
     async def add_run(
         self,
@@ -89,7 +101,11 @@ class DisklessWrites:
         topic: TopicInfo,
         run: Sequence[tuple[PartitionProduceData, BatchHeader]],
     ) -> list[Callable[[], PartitionProduceResponse]]:
-        """Like `add`, for validated batches that are outside a transaction and stored as they were sent."""
+        """Buffers a run of validated batches that are outside a transaction and are stored as sent.
+
+        Returns a function for each batch, which gives its response once the future of `seal` is
+        done.
+        """
         topic_id, name = topic.topic_id.raw, topic.name
         batches = [
             (shared_partition(topic_id, name, data.index), header, data.records or b"")
@@ -118,18 +134,20 @@ class DisklessWrites:
     async def drain(
         self, partition: TopicIdPartition, batch: RecordBatch, writer: WalWriter | None
     ) -> None:
-        """Keeps a batch for another writer, or for none, behind the producer's leader-based batches.
+        """Waits for the producer's earlier leader-based batches, if `batch` takes another path.
 
-        There are such batches after the topic was switched to classic or converted.
+        There are such batches just after the topic was switched to classic or converted to
+        coordinated. `writer` is the WAL writer that will take `batch`, or None for a topic that is
+        not diskless.
 
         Raises:
-            NotLeaderError: One of those failed.
+            NotLeaderError: One of the earlier batches failed.
         """
-        former = self._services.wal_writers.get(Sequencer.LEADER, writer)
+        leader_based_writer = self._services.wal_writers.get(Sequencer.LEADER, writer)
         if (
-            former
-            and former is not writer
-            and not await former.drain(partition, batch, self._client)
+            leader_based_writer
+            and leader_based_writer is not writer
+            and not await leader_based_writer.drain(partition, batch, self._client)
         ):
             raise NotLeaderError("an earlier batch of this producer failed")
 
@@ -149,12 +167,17 @@ class DisklessWrites:
         batch: RecordBatch,
         request: WriteRequest,
     ) -> Callable[[], PartitionProduceResponse]:
-        """Adds the partition to the transaction during the upload.
+        """Buffers a transactional batch, and adds its partition to the transaction during the upload.
 
-        If that fails, the writer fails the batches behind it.
+        The commit learns the outcome from the future in `_additions`. If the addition fails, the
+        batch fails, and the writer fails the batches behind it. Older clients add their partitions
+        themselves. Returns the function that gives the batch's response.
         """
         appender = self._services.transactions.appender
-        key, version = checked_id(request.options.transactional_id), request.options.version
+        transactional_id, version = (
+            checked_id(request.options.transactional_id),
+            request.options.version,
+        )
         if version < IMPLICIT_ADD_FROM_VERSION:
             return partial(_response, await writer.add(partition, batch, request))
         producer = ProducerIdentity(batch.producer_id, batch.producer_epoch)
@@ -163,7 +186,7 @@ class DisklessWrites:
         try:
             write = await writer.add(partition, batch, request)
             if write.result is None:
-                await appender.add_implicitly(partition, producer, key, version)
+                await appender.add_implicitly(partition, producer, transactional_id, version)
                 failure = None
         except TransactionError as error:
             failure = CommitResult(error.kafka_error_code, str(error))
@@ -172,6 +195,8 @@ class DisklessWrites:
         if failure is not None:
             return partial(_response, write)
 
+        # If the commit finds that the partition is not in the transaction after all, the producer's
+        # retry must add it again.
         def forget(done: asyncio.Future[CommitResult]) -> None:
             if done.result().error is ErrorCode.transaction_abortable:
                 appender.forget_addition(partition, producer)
@@ -180,6 +205,7 @@ class DisklessWrites:
         return partial(_response, write, was_added=True)
 
     def _begin(self, body: ProduceRequest, version: int) -> WriteRequest:
+        """Returns the `WriteRequest` that all diskless batches of this Produce request share."""
         # As in Kafka, the request's timeout applies to acks=all only.
         timeout_s = millis(body.timeout) / 1000 if body.acks == -1 else _DEFAULT_TIMEOUT_S
         client = self._client
@@ -197,12 +223,18 @@ class DisklessWrites:
             # Closing the connection is the only way to notify a producer with acks=0.
             on_failure=client.leave if body.acks == 0 else None,
             has_left=None if body.acks == 0 else lambda: client.gone,
-            # A transaction's partitions are added to it during the upload.
+            # A file must not stay open for the rest of a transactional request, whose partitions
+            # are added to the transaction during the upload.
             is_arriving=body.transactional_id is None,
         )
 
 
 def _response(write: Write, *, was_added: bool = False) -> PartitionProduceResponse:
+    """Returns a partition's response from the result of its batch.
+
+    `was_added` says that this broker added the partition to the transaction. If the commit still
+    found it missing, the producer gets a retriable error instead of having to abort.
+    """
     result = write.result
     assert result is not None
     if was_added and result.error is ErrorCode.transaction_abortable:

@@ -26,25 +26,34 @@ records, and the position in the request.
 
 
 def sequenced_batches(body: ProduceRequest) -> list[SequencedBatch]:
-    """The idempotent batches of a request. A transaction needs no help: a gap aborts it."""
+    """Returns the batches of idempotent producers in a request, read from their headers.
+
+    Returns none for a transactional request, where a gap in the sequence aborts the transaction.
+    """
     if body.transactional_id is not None:
         return []
     batches, position = [], 0
     for topic in body.topic_data:
-        name = hash(topic.topic_key)
+        topic_hash = hash(topic.topic_key)
         for data in topic.partition_data:
             if data.records and len(data.records) >= _PRODUCER_FIELDS.size:
-                producer_id, epoch, first, count = _PRODUCER_FIELDS.unpack_from(data.records)
+                producer_id, epoch, first_sequence, record_count = _PRODUCER_FIELDS.unpack_from(
+                    data.records
+                )
                 if producer_id >= 0:
                     # A hash bounds memory for any topic name; a collision costs one retry.
-                    key = hash((name, data.index, producer_id, epoch))
-                    batches.append((key, first, count, position))
+                    key = hash((topic_hash, data.index, producer_id, epoch))
+                    batches.append((key, first_sequence, record_count, position))
             position += 1
     return batches
 
 
 class SequenceGaps:
-    """The gaps that this broker's retriable errors have left."""
+    """Remembers the gaps that this broker's retriable errors have left in producers' sequences.
+
+    Each error is kept under the producer and partition, and the sequence at which the next batch
+    starts.
+    """
 
     def __init__(self) -> None:
         self._errors: LRUCache[tuple[int, int], ErrorCode] = LRUCache(_MAX_GAPS)
@@ -52,12 +61,16 @@ class SequenceGaps:
     def propagate_errors(
         self, batches: Sequence[SequencedBatch], results: Sequence[PartitionProduceResponse]
     ) -> None:
-        """Rewrites final results. Each error is used once, so a real gap shows on the retry."""
-        for key, first, count, position in batches:
+        """Replaces a batch's sequence error in `results` by its predecessor's retriable error.
+
+        It also remembers each retriable error for the batch that follows. An error is used only
+        once, so a real gap shows on the retry.
+        """
+        for key, first_sequence, record_count, position in batches:
             result = results[position]
             if not (code := result["error_code"]):
                 continue
             if code is ErrorCode.out_of_order_sequence_number:
-                code = result["error_code"] = self._errors.pop((key, first), code)
+                code = result["error_code"] = self._errors.pop((key, first_sequence), code)
             if code.retriable:
-                self._errors[key, (first + count) % _SEQUENCES] = code
+                self._errors[key, (first_sequence + record_count) % _SEQUENCES] = code
