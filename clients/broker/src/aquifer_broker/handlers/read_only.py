@@ -39,7 +39,11 @@ _NO_SHARE_GROUPS: Final = "a read replica has no share groups; use a consumer gr
 
 
 def refusals(source: str) -> dict[ApiKey, AnyHandler]:
-    """The handlers that replace the usual ones. The metadata service refuses changes of topic configs."""
+    """Returns the refusing handlers that replace the usual ones on a read replica.
+
+    `source` is the id of the cluster whose records it serves. Changes of topic configs need no
+    handler here, because the metadata service refuses them.
+    """
     refuse = _Refusals(read_only_text(source))
     return dict(
         [

@@ -54,7 +54,10 @@ from aquifer_broker.protocol.versions import ApiKey
 
 
 def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[ApiKey, AnyHandler]:
-    """One handler for every API of the version table, each behind its authorization rule."""
+    """Returns the handler of every supported API, each wrapped in its authorization rule.
+
+    On a read replica, the handlers that would write are replaced by refusals.
+    """
     sessions = SessionCache(services)
     unguarded = _handlers(services, creation, sessions)
     if services.source_cluster_id is not None:
@@ -62,7 +65,7 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
     handlers = {
         api_key: authorized(services, api_key, handler) for api_key, handler in unguarded.items()
     }
-    # Outside the rules, so that denied requests are delayed too.
+    # Throttling and backoff wrap the authorization, so that denied requests are delayed too.
     produce = throttled_produce(services, handlers[ApiKey.PRODUCE])
     fetch = throttled_fetch(services, FetchBackoff(handlers[ApiKey.FETCH]))
     share_fetch = throttled_share_fetch(services, handlers[ApiKey.SHARE_FETCH])
@@ -79,6 +82,7 @@ def build_handlers(services: BrokerServices, creation: TopicCreation) -> dict[Ap
 def _handlers(
     services: BrokerServices, creation: TopicCreation, sessions: SessionCache
 ) -> dict[ApiKey, AnyHandler]:
+    """Returns the handler of every supported API, without authorization rules or throttling."""
     acls, credentials = AclHandlers(services.security), ScramCredentialHandlers(services.security)
     shares, share_offsets = ShareHandlers(services), ShareOffsetsHandlers(services)
     quotas = ClientQuotaHandlers(services.quotas)

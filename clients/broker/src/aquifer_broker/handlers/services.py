@@ -39,11 +39,14 @@ INTERNAL_TOPICS: Final = internal_topics.INTERNAL_TOPICS
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerServices:
-    """What handlers use, built once all of it runs; without tiering it has no `remote` or
-    `wal_writers`.
+    """The parts of a running broker that the handlers use.
 
-    Only a read replica has a `source_cluster_id`, and `wait_for_topics`, which waits for those that
-    its source has just created.
+    Attributes:
+        remote: None without tiering.
+        wal_writers: Empty without tiering.
+        source_cluster_id: Set only on a read replica.
+        wait_for_topics: Set only on a read replica. It waits for topics that the source cluster has
+            just created.
     """
 
     current_config: Callable[[], BrokerConfig]

@@ -32,9 +32,10 @@ _THROTTLED: Final = metrics.get_meter("aquifer_broker").create_counter(
 def throttled_produce(
     services: BrokerServices, handler: Handler[ProduceRequest, ProduceAnswer]
 ) -> Handler[ProduceRequest, ProduceAnswer]:
-    """Counts the whole request when it starts, so that those pipelined behind it are held back.
+    """Wraps the Produce handler in the client's quota.
 
-    Its records are stored.
+    A request is counted whole when it starts, so that the requests pipelined behind it are held
+    back. A throttled request's records are still stored; only its response gets a throttle time.
     """
     limiter = services.quotas.produce
 
@@ -55,7 +56,11 @@ def throttled_produce(
 def throttled_fetch(
     services: BrokerServices, handler: Handler[FetchRequest, FetchResponse]
 ) -> Handler[FetchRequest, FetchResponse]:
-    """Reads what fits the quota, and at least one batch. A client that is over its quota gets no records."""
+    """Wraps the Fetch handler in the client's quota.
+
+    A fetch reads what fits the quota, and at least one batch. A client that is over its quota,
+    before or after the read, gets a throttle time and no records.
+    """
     limiter = services.quotas.fetch
 
     async def serve(call: Call[FetchRequest]) -> FetchResponse:
@@ -79,7 +84,11 @@ def throttled_fetch(
 def throttled_share_fetch(
     services: BrokerServices, handler: Handler[ShareFetchRequest, ShareFetchResponse]
 ) -> Handler[ShareFetchRequest, ShareFetchResponse]:
-    """Like `throttled_fetch`, but a throttled request still acknowledges, and acquired records are always sent."""
+    """Wraps the ShareFetch handler in the client's fetch quota.
+
+    A fetch reads what fits the quota. A client that is over its quota acquires no records, but its
+    acknowledgements still apply. Records that were acquired are always sent.
+    """
     limiter = services.quotas.fetch
 
     async def serve(call: Call[ShareFetchRequest]) -> ShareFetchResponse:
@@ -106,9 +115,10 @@ def _if_any_quota[Body, Response](
 
 
 def _usage(services: BrokerServices, limiter: Limiter, call: Call) -> Usage | None:
-    """The usage that a request counts towards.
+    """Returns the quota usage that a request counts towards, or None if the sender has no quota.
 
-    Brokers are exempt. They prove who they are, which a replica id does not.
+    Brokers are exempt. They are recognised by their proven identity, not by a replica id, which any
+    client could send.
     """
     if services.sender_of(call) is not None:
         return None
@@ -128,6 +138,7 @@ def _throttle(call: Call, usage: Usage | None) -> int:
 def _within_allowance[Body: (FetchRequest, ShareFetchRequest)](
     call: Call[Body], usage: Usage
 ) -> Call[Body]:
+    """Returns the call with `max_bytes` lowered to what the quota still allows, but at least 1."""
     max_bytes = max(1, usage.allowance_bytes())
     if max_bytes >= call.body.max_bytes:
         return call

@@ -76,7 +76,14 @@ class _Target(NamedTuple):
 
 
 class ProduceHandler:
-    """Handles Produce."""
+    """Handles Produce.
+
+    A batch of a diskless topic goes to a WAL writer, and any other is appended to the leader's log.
+    A *target* is a topic of the request with what it resolves to. A batch's *outcome* is its
+    response or, for a diskless batch, a function that returns the response once the batch is
+    committed. A *run* is consecutive diskless batches that are validated and buffered in one step.
+    A *linked* topic is a read-only copy of another cluster's.
+    """
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
@@ -87,7 +94,11 @@ class ProduceHandler:
     async def __call__(
         self, call: Call[ProduceRequest]
     ) -> ProduceResponse | Deferred[ProduceResponse] | None:
-        """Appends every partition in order; acks=0 gets no response, and a closed connection on an error."""
+        """Appends the request's batches in order, and returns the response.
+
+        The response is `Deferred` if it must wait for replication or for diskless commits. A
+        request with acks=0 gets no response, and an error closes its connection.
+        """
         self._services.hot.seen()
         body = call.body
         commits = PendingCommits(millis(body.timeout) / 1000)
@@ -102,14 +113,15 @@ class ProduceHandler:
         if body.transactional_id is not None or not all(
             target.kind.is_diskless for target in targets
         ):
+            # Pacing may pause a connection only if that delays nothing but plain diskless batches.
             call.client.may_pause = False
         outcomes = await self._append_all(
             call, targets, admission=admission, commits=commits, diskless=diskless
         )
-        stored = diskless.seal()
+        diskless_done = diskless.seal()
         if body.acks == 0:
             if traced is not None:
-                traced.end_after(stored, outcomes)
+                traced.end_after(diskless_done, outcomes)
             _close_on_failure(outcomes)
             return None
         # A deferred response must not keep the request's records in memory.
@@ -119,8 +131,9 @@ class ProduceHandler:
         )
         if traced is not None:
             respond = partial(traced.end_with, respond)
-        if commits or stored is not None:
-            # librdkafka sends one batch per request, and a connection must be able to fill a WAL file.
+        if commits or diskless_done is not None:
+            # A deferred response is weighed by its batches. librdkafka sends one batch per request,
+            # and a connection must be allowed enough of those to fill a WAL file.
             weight = min(sum(count or 1 for _, count in topics), DEFAULT_WEIGHT)
             windows, client = self._services.windows, call.client
             if windows is not None and windows.sent(
@@ -129,7 +142,7 @@ class ProduceHandler:
                 respond = partial(_in_window, windows, client, respond)
                 if body.transactional_id is not None:
                     respond = partial(_in_transaction, windows, client, respond)
-            return Deferred(partial(_when_committed, commits, stored, respond), weight)
+            return Deferred(partial(_when_committed, commits, diskless_done, respond), weight)
         return respond()
 
     def _response(
@@ -139,16 +152,23 @@ class ProduceHandler:
         outcomes: Sequence[_Outcome],
         batches: Sequence[SequencedBatch],
     ) -> ProduceResponse:
+        """Builds the response from the final outcomes, which are in the order of the request.
+
+        `topics` has each topic's key and number of batches. `batches` are the idempotent ones,
+        whose sequence errors may be replaced by the retriable error of an earlier batch.
+        """
         results = [outcome() if callable(outcome) else outcome for outcome in outcomes]
         has_errors = any(map(_ERROR_CODE, results))
         if has_errors:
             self._gaps.propagate_errors(batches, results)
-        rest = iter(results)
+        remaining_results = iter(results)
         response: ProduceResponse = {
-            "responses": [topic_response(key, [*islice(rest, count)]) for key, count in topics]
+            "responses": [
+                topic_response(key, [*islice(remaining_results, count)]) for key, count in topics
+            ]
         }
-        if has_errors and (named := named_endpoints(self._services, listener, results)):
-            response["node_endpoints"] = named
+        if has_errors and (endpoints := named_endpoints(self._services, listener, results)):
+            response["node_endpoints"] = endpoints
         return response
 
     async def _append_all(
@@ -160,20 +180,23 @@ class ProduceHandler:
         commits: PendingCommits,
         diskless: DisklessWrites,
     ) -> list[_Outcome]:
+        """Appends all batches of a request, and returns their outcomes in the request's order."""
         append = partial(
             self._append, call, admission=admission, commits=commits, diskless=diskless
         )
-        named = zip(targets, [topic.partition_data for topic in call.body.topic_data], strict=True)
+        batches_by_target = zip(
+            targets, [topic.partition_data for topic in call.body.topic_data], strict=True
+        )
         if call.body.transactional_id is not None:
             # Concurrent appends of a transaction share one verification request.
             return await asyncio.gather(
-                *(append(target, data) for target, batches in named for data in batches)
+                *(append(target, data) for target, batches in batches_by_target for data in batches)
             )
         outcomes: list[_Outcome] = []
-        for target, batches in named:
-            plain = await self._append_plain(call, target, batches, admission, diskless)
-            outcomes += plain
-            for data in batches[len(plain) :]:
+        for target, batches in batches_by_target:
+            run_outcomes = await self._append_plain(call, target, batches, admission, diskless)
+            outcomes += run_outcomes
+            for data in batches[len(run_outcomes) :]:
                 outcomes.append(await append(target, data))
         return outcomes
 
@@ -185,8 +208,10 @@ class ProduceHandler:
         admission: BatchAdmission,
         diskless: DisklessWrites,
     ) -> list[_Outcome]:
-        """Appends the leading batches of a diskless topic in runs, as long as nothing speaks
-        against one. `_append` takes the rest.
+        """Buffers the leading batches of a diskless topic in runs, and returns their outcomes.
+
+        This fast path stops at the first batch that is refused or needs more than the plain checks.
+        The caller passes the remaining batches to `_append`.
         """
         topic = target.topic
         outcomes: list[_Outcome] = []
@@ -197,14 +222,14 @@ class ProduceHandler:
                 break
             run = batches[start : start + _RUN_BATCHES]
             headers = await admission.validate_plain([data.records for data in run], config)
-            taken = []
+            accepted = []
             for data, header in zip(run, headers, strict=False):
                 if self._admission_error(call, target, data):
                     break
-                taken.append((data, header))
-            if not taken:
+                accepted.append((data, header))
+            if not accepted:
                 break
-            outcomes += await diskless.add_run(call, topic, taken)
+            outcomes += await diskless.add_run(call, topic, accepted)
         return outcomes
 
     async def _append(
@@ -217,6 +242,11 @@ class ProduceHandler:
         commits: PendingCommits,
         diskless: DisklessWrites,
     ) -> _Outcome:
+        """Validates one batch, appends it to its log or gives it to a WAL writer; returns its outcome.
+
+        An append that must wait for replication is added to `commits`, which puts any later error
+        into the returned response.
+        """
         body, version = call.request.body, call.request.api_version
         if code := self._admission_error(call, target, data):
             return self._refusal(call, target, data.index, code)
@@ -275,6 +305,7 @@ class ProduceHandler:
     def _refusal(
         self, call: Call[ProduceRequest], target: _Target, index: int, code: ErrorCode
     ) -> PartitionProduceResponse:
+        """Returns a refused batch's response, with a link's reason or the broker to turn to, if any."""
         topic = target.topic
         if code is ErrorCode.policy_violation and target.linked and isinstance(topic, TopicInfo):
             return refused(index, code, target.linked.refusal(topic.name))
@@ -287,6 +318,7 @@ class ProduceHandler:
         return refused(index, code)
 
     def _target(self, key: TopicKey) -> _Target:
+        """Resolves a topic's name or id to the topic, or to the error that all its batches get."""
         topic = self._services.find_topic(key)
         if (topic.name if topic else key) in INTERNAL_TOPICS:
             return _Target(key, ErrorCode.invalid_topic_exception)
@@ -299,9 +331,9 @@ class ProduceHandler:
     def _admission_error(
         self, call: Call[ProduceRequest], target: _Target, data: PartitionProduceData
     ) -> ErrorCode:
-        """Returns why this broker must refuse a batch whatever it contains, or no error.
+        """Returns why this broker must refuse a batch whatever its records are, or NONE.
 
-        It decides for runs and for single batches.
+        Both the fast path for runs and the path for single batches use it.
         """
         acks, topic, services = call.body.acks, target.topic, self._services
         if acks not in _ACKS:
@@ -313,10 +345,11 @@ class ProduceHandler:
         if (info := topic.partition(data.index)) is None:
             return ErrorCode.unknown_topic_or_partition
         if target.linked:
-            # A sealed topic is about to be writable, so its producers retry.
+            # A linked topic that is sealed is about to become writable, so its producers retry.
             is_sealed = target.linked.is_sealed
             return ErrorCode.not_leader_or_follower if is_sealed else ErrorCode.policy_violation
-        # With acks=0 a refusal would lose the batch.
+        # A producer is sent to another broker if this one is draining or the partition has moved,
+        # but not with acks=0, where a refusal would lose the batch.
         is_sent_away = acks != 0 and (
             (services.view.is_draining and services.sends_away(topic, data.index))
             or target.kind.has_moved(services.view, call, topic, info, self._node_id)
@@ -327,8 +360,12 @@ class ProduceHandler:
 def _in_window(
     windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
 ) -> ProduceResponse:
+    """Builds a response, reports it to `windows`, and adds the pause that pacing asks for.
+
+    The pause is sent as a throttle time.
+    """
     pause_ms, response = windows.responded(client), respond()
-    # After an error, the producer may need this connection for metadata.
+    # There is no pause after an error, because the producer may need this connection for metadata.
     if pause_ms and not any(
         any(map(_ERROR_CODE, topic["partition_responses"])) for topic in response["responses"]
     ):
@@ -339,6 +376,7 @@ def _in_window(
 def _in_transaction(
     windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
 ) -> ProduceResponse:
+    """Builds a response, and tells `windows` if it shows that the producer's transaction has ended."""
     response = respond()
     for topic in response["responses"]:
         if not _TRANSACTION_ENDED.isdisjoint(map(_ERROR_CODE, topic["partition_responses"])):
@@ -348,12 +386,13 @@ def _in_transaction(
 
 async def _when_committed(
     commits: PendingCommits,
-    stored: asyncio.Future[None] | None,
+    diskless_done: asyncio.Future[None] | None,
     respond: Callable[[], ProduceResponse],
 ) -> ProduceResponse:
+    """Waits for replication and for the diskless batches' results, then builds the response."""
     await commits.wait()
-    if stored is not None:
-        await shielded(stored)
+    if diskless_done is not None:
+        await shielded(diskless_done)
     return respond()
 
 
@@ -363,6 +402,7 @@ def _after_replication(appended: PartitionProduceResponse, code: ErrorCode) -> N
 
 
 def _failed(index: int, error: AquiferError) -> PartitionProduceResponse:
+    """Returns the response for a batch that raised `error`, with its invalid records, if any."""
     if isinstance(error, StaleLeaderEpochError):
         # The producer named no epoch, so it cannot be fenced by one: it has to find the leader again.
         return refused(index, ErrorCode.not_leader_or_follower, str(error))

@@ -15,9 +15,10 @@ from aquifer_broker.protocol.messages.responses import PartitionProduceResponse,
 def sent_away(
     services: BrokerServices, call: Call, topic: TopicInfo, info: PartitionInfo
 ) -> PartitionProduceResponse:
-    """Refuses a batch, and names a broker if the topic's kind does.
+    """Returns a NOT_LEADER_OR_FOLLOWER response, naming the broker to use if there is one.
 
-    Some clients refresh metadata only every few seconds.
+    The kind of topic decides whether a broker is named, and which. That spares the client a wait,
+    since some clients refresh metadata only every few seconds.
     """
     response = refused(info.partition, ErrorCode.not_leader_or_follower)
     view = services.view
@@ -33,12 +34,18 @@ def sent_away(
 def named_endpoints(
     services: BrokerServices, listener: str, results: Iterable[PartitionProduceResponse]
 ) -> list[ProduceNodeEndpoint]:
-    """The addresses of the leaders that refusals name."""
+    """Returns the addresses on `listener` of the brokers that `results` name as current leaders."""
     ids = {
         result["current_leader"]["leader_id"] for result in results if "current_leader" in result
     }
     return [
-        {"node_id": broker_id, "host": found.host, "port": found.port, "rack": broker.rack or None}
+        {
+            "node_id": broker_id,
+            "host": endpoint.host,
+            "port": endpoint.port,
+            "rack": broker.rack or None,
+        }
         for broker_id in sorted(ids)
-        if (broker := services.view.brokers.get(broker_id)) and (found := broker.endpoint(listener))
+        if (broker := services.view.brokers.get(broker_id))
+        and (endpoint := broker.endpoint(listener))
     ]

@@ -30,9 +30,11 @@ _MAX_TOPICS: Final = 10_000
 
 
 class ProduceSampler:
-    """Applies the operator's ratio.
+    """Decides which Produce requests to trace.
 
-    Without one it traces at a limited rate, of which a busy topic gets only a share.
+    If the operator has set a sampling ratio, that applies. By default, token buckets limit the
+    traced batches a second, for the broker and for each topic, so that a busy topic gets only a
+    share.
     """
 
     def __init__(
@@ -46,7 +48,11 @@ class ProduceSampler:
         self._topic_free_s: dict[int, float] = {}
 
     def takes(self, body: ProduceRequest) -> bool:
-        """Whether to trace the request."""
+        """Returns whether to trace a request.
+
+        By default it is traced if the broker's bucket and that of at least one of its topics have a
+        token.
+        """
         if not self._is_limited:
             return self._ratio > 0 and random.random() < self._ratio
         now_s = self._now_s()
@@ -60,13 +66,19 @@ class ProduceSampler:
         return False
 
     def _charge(self, body: ProduceRequest, now_s: float) -> None:
+        """Takes a token for each traced batch from its topic's bucket and from the broker's.
+
+        Taking a token postpones the time at which the bucket next has one. A bucket is full if that
+        time is `_BURST_S` in the past.
+        """
         if len(self._topic_free_s) > _MAX_TOPICS:
             self._topic_free_s.clear()
         full_s = now_s - _BURST_S
         batches = Counter(hash(key) for key, _ in _traced_batches(body))
         for key, count in batches.items():
             free_s = max(self._topic_free_s.get(key, full_s), full_s) + count / _TOPIC_BATCHES_PER_S
-            # A busy topic also travels in the requests that are traced for others.
+            # The debt is capped, because a busy topic is also charged for requests that were traced
+            # for other topics' sake.
             self._topic_free_s[key] = min(free_s, now_s + _BURST_S)
         self._free_s = max(self._free_s, full_s) + max(batches.total(), 1) / _BROKER_BATCHES_PER_S
 
@@ -77,9 +89,11 @@ class _Batch(NamedTuple):
 
 
 class ProduceTrace:
-    """The span of a sampled request. It describes the only batch itself, and has a child for each of several.
+    """The span of a sampled Produce request.
 
-    The span is never current, because tasks that an append starts would keep it as their parent.
+    If the request has one batch, the span describes that batch. Otherwise it gets a child span for
+    each batch. The span is never made current, because tasks that an append starts would keep it as
+    their parent.
     """
 
     def __init__(
@@ -113,7 +127,10 @@ class ProduceTrace:
         stored: asyncio.Future[None] | None,
         outcomes: Sequence[PartitionProduceResponse | Callable[[], PartitionProduceResponse]],
     ) -> None:
-        """Ends the span of a request without a response, once its diskless batches, if any, have results."""
+        """Ends the span of a request with acks=0, which gets no response.
+
+        If the request has diskless batches, `stored` is their completion, and the span ends then.
+        """
 
         def end(_: object = None) -> None:
             self._end([outcome() if callable(outcome) else outcome for outcome in outcomes])
@@ -124,6 +141,7 @@ class ProduceTrace:
             stored.add_done_callback(end)
 
     def _end(self, results: Sequence[PartitionProduceResponse]) -> None:
+        """Records the batches' `results` on the span, or on one child span each, and ends the span."""
         end_ns = time.time_ns()
         if len(results) == 1:
             _describe(self.span, self._batches[0], results[0])
@@ -147,6 +165,10 @@ def _traced_batches(body: ProduceRequest) -> list[tuple[TopicKey, PartitionProdu
 
 
 def _batch(key: TopicKey, topic: TopicInfo | None, data: PartitionProduceData) -> _Batch:
+    """Returns a batch's span attributes and last offset delta, which is -1 without a header.
+
+    `topic` is None if the topic that `key` names does not exist.
+    """
     records = data.records or b""
     attributes: dict[str, str | int] = {
         semconv.PARTITION.key: data.index,

@@ -1,4 +1,8 @@
-"""ShareFetch and ShareAcknowledge."""
+"""ShareFetch and ShareAcknowledge (KIP-932).
+
+A partition's *key* is its topic id and its number. A share session's `fetching` holds the keys of
+the partitions that its member reads.
+"""
 
 import asyncio
 import time
@@ -40,6 +44,9 @@ type _Body = ShareFetchRequest | ShareAcknowledgeRequest
 type _Batch = ShareFetchAcknowledgementBatch | ShareAcknowledgementBatch
 type _Errors = dict[PartitionKey, ErrorFields]
 
+# The acquire modes of KIP-1206.
+_BATCH_OPTIMIZED: Final = 0
+_RECORD_LIMIT: Final = 1
 _MAX_MEMBER_ID_LENGTH: Final = 36
 # Clients repeat a failed fetch at once.
 _FAILURE_DELAY_S: Final = 0.1
@@ -55,7 +62,11 @@ class ShareHandlers:
         self._shares = services.shares
 
     async def fetch(self, call: Call[ShareFetchRequest]) -> ShareFetchResponse:
-        """Applies acknowledgements durably, then acquires records."""
+        """Applies a request's acknowledgements durably, then acquires records for the member.
+
+        A request that fails as a whole is answered after a short delay, since clients repeat it at
+        once.
+        """
         body, requested, started_s = call.body, _requested(call.body), time.monotonic()
         try:
             limits = self._limits(call)
@@ -99,9 +110,10 @@ class ShareHandlers:
         return self._acknowledge_response(body, results)
 
     def _limits(self, call: Call[ShareFetchRequest]) -> ReadLimits:
+        """Validates a ShareFetch request's acquire mode and limits, and returns them."""
         body = call.body
         mode = body.share_acquire_mode
-        if mode not in (0, 1):
+        if mode not in (_BATCH_OPTIMIZED, _RECORD_LIMIT):
             raise InvalidRequestError(f"unknown acquire mode {mode}")
         if body.is_renew_ack and any(
             (body.max_wait, body.min_bytes, body.max_bytes, body.max_records)
@@ -112,10 +124,14 @@ class ShareHandlers:
             min_bytes=body.min_bytes,
             max_bytes=min(body.max_bytes, self._services.config.fetch_max_bytes),
             max_records=body.max_records,
-            exact=mode == 1,
+            exact=mode == _RECORD_LIMIT,
         )
 
     async def _session(self, call: Call[_Body], fetched: Collection[PartitionKey]) -> ShareSession:
+        """Validates a request's ids, and returns its share session, opened or continued by its epoch.
+
+        `fetched` has the partitions that the request asks to read.
+        """
         body = call.body
         if not body.group_id or not body.member_id or len(body.member_id) > _MAX_MEMBER_ID_LENGTH:
             raise InvalidRequestError(
@@ -132,7 +148,10 @@ class ShareHandlers:
         call: Call[_Body],
         requested: Mapping[PartitionKey, Sequence[_Batch]],
     ) -> _Errors:
-        """Applies the acknowledgements, and returns the outcome for each requested partition."""
+        """Applies the acknowledgements, and returns the outcome for each requested partition.
+
+        It then closes the session if the request has the closing epoch.
+        """
         body = call.body
 
         async def apply(key: PartitionKey) -> None:
@@ -168,10 +187,12 @@ class ShareHandlers:
     async def _read(
         self, session: ShareSession, call: Call, limits: ReadLimits, started_s: float
     ) -> Mapping[PartitionKey, ErrorFields | ReadResult]:
-        """Acquires records from the session's partitions.
+        """Acquires records from the session's partitions, and returns each one's records or error.
 
-        Time spent on the store counts towards the wait, because clients derive their timeout from
-        it.
+        The partitions' share state is loaded first, and one that is still loading is skipped. That
+        time counts towards the request's maximum wait, because clients derive their timeout from
+        that wait. Errors shorten the wait to `_FAILURE_DELAY_S`, and a read that yields only errors
+        is delayed by as much.
         """
         deadline_s = started_s + limits.max_wait_s
         keys, failures = self._authorize(call, list(session.fetching))
@@ -249,7 +270,7 @@ def _fetched_partition(key: PartitionKey, acknowledged: ErrorFields) -> ShareFet
 
 
 async def _failures(work: Mapping[PartitionKey, Awaitable[None]]) -> _Errors:
-    """Runs the partitions' work concurrently and returns the errors."""
+    """Awaits each partition's work concurrently, and returns the errors of those that raised."""
     failures: _Errors = {}
 
     async def run(key: PartitionKey) -> None:
@@ -273,18 +294,22 @@ def _requested(body: _Body) -> dict[PartitionKey, list[_Batch]]:
 
 
 def _acknowledgements(batches: Sequence[_Batch], *, renews: bool) -> list[Acknowledgement]:
-    """Validates batches and merges runs of equal types."""
-    highest = AcknowledgeType.RENEW if renews else AcknowledgeType.REJECT
+    """Validates acknowledgement batches, and returns their runs of offsets with the same type.
+
+    A batch has one type for all its offsets, or one for each. RENEW is valid only if `renews` is
+    set.
+    """
+    highest_type = AcknowledgeType.RENEW if renews else AcknowledgeType.REJECT
     runs: list[Acknowledgement] = []
     for batch in batches:
         offset, types = batch.first_offset, batch.acknowledge_types
-        size = batch.last_offset - offset + 1
-        if size < 1 or offset <= (runs[-1].last if runs else -1):
+        offset_count = batch.last_offset - offset + 1
+        if offset_count < 1 or offset <= (runs[-1].last if runs else -1):
             raise InvalidRequestError("acknowledged offsets must ascend without overlapping")
-        if len(types) not in (1, size) or min(types) < 0 or max(types) > highest:
+        if len(types) not in (1, offset_count) or min(types) < 0 or max(types) > highest_type:
             raise InvalidRequestError("give one valid acknowledgement type, or one per offset")
         for kind, run in groupby(types):
-            count = size if len(types) == 1 else len(list(run))
+            count = offset_count if len(types) == 1 else len(list(run))
             runs.append(Acknowledgement(offset, offset + count - 1, AcknowledgeType(kind)))
             offset += count
     return runs

@@ -49,25 +49,32 @@ _LAG_TIMEOUT_S: Final = 5.0
 
 
 async def initial_offset(services: BrokerServices, group_id: str, hosted: Partition) -> int:
-    """Applies the group's `share.auto.offset.reset`."""
+    """Returns the offset at which a share group starts a partition, by `share.auto.offset.reset`.
+
+    With `by_duration`, it is the first record of that period, or the high watermark if there is
+    none.
+    """
     strategy = services.groups.configs.value(group_id, "share.auto.offset.reset")
     latest = hosted.log.high_watermark
     if (duration_ms := reset_duration_ms(strategy)) is None:
         return hosted.log.log_start_offset if strategy == "earliest" else latest
-    identity = hosted.topic_id_partition
+    partition = hosted.topic_id_partition
     since_ms = max(0, services.clock.now_ms() - duration_ms)
-    found = await _list_offsets(
-        services, services.config.node_id, identity.topic, [identity.partition], since_ms
+    offsets = await _list_offsets(
+        services, services.config.node_id, partition.topic, [partition.partition], since_ms
     )
-    if not found:
+    if not offsets:
         raise UnavailableError(f"the offset for {strategy} is not available; retry")
-    return latest if found[identity.partition] < 0 else found[identity.partition]
+    return latest if offsets[partition.partition] < 0 else offsets[partition.partition]
 
 
 async def _list_offsets(
     services: BrokerServices, leader: int, topic: str, numbers: Collection[int], timestamp: int
 ) -> dict[int, int]:
-    """Offsets by partition number, without the partitions that failed."""
+    """Sends ListOffsets to broker `leader`, and returns the offset of each partition in `numbers`.
+
+    Partitions that failed are left out.
+    """
     partitions: list[PeerListOffsetsPartition] = [
         {"partition_index": number, "timestamp": timestamp} for number in numbers
     ]
@@ -95,7 +102,7 @@ class ShareOffsetsHandlers:
     async def describe(
         self, call: Call[DescribeShareGroupOffsetsRequest]
     ) -> DescribeShareGroupOffsetsResponse:
-        """Start offsets and lag; -1 where unknown."""
+        """Returns the start offsets and lags of each group's partitions, with -1 where unknown."""
         groups: list[DescribeShareGroupOffsetsResponseGroup] = []
         async for group in in_turns(distinct_groups(call.body.groups)):
             try:
@@ -135,7 +142,10 @@ class ShareOffsetsHandlers:
     async def delete(
         self, call: Call[DeleteShareGroupOffsetsRequest]
     ) -> DeleteShareGroupOffsetsResponse:
-        """Deletes an empty group's state for whole topics."""
+        """Deletes an empty group's state for all partitions of the named topics.
+
+        A topic for which the group has no state gets UNKNOWN_TOPIC_OR_PARTITION.
+        """
         group_id = call.body.group_id
         topics = {
             topic.topic_name: self._view.topic(topic.topic_name) for topic in call.body.topics
@@ -143,6 +153,7 @@ class ShareOffsetsHandlers:
         wanted = {topic.topic_id for topic in topics.values() if topic}
         try:
             await self._groups.require(group_id, GroupType.SHARE)
+            # A state without a start offset resets its partition.
             states = [
                 ShareState(topic_id=state.topic_id, partition=state.partition)
                 for state in await self._groups.states.shares(group_id)
@@ -170,45 +181,62 @@ class ShareOffsetsHandlers:
     async def _describe_group(
         self, requested: DescribeShareGroupOffsetsRequestGroup
     ) -> list[DescribeShareGroupOffsetsResponseTopic]:
+        """Describes a group's requested partitions, or all that have a start offset if it names none.
+
+        It raises if this broker is not the group's coordinator.
+        """
         self._services.placement.coordination(requested.group_id)
         await self._groups.check_id(requested.group_id)
-        stored: dict[str, dict[int, ShareState]] = {}
+        states_by_topic: dict[str, dict[int, ShareState]] = {}
         for state in await self._groups.states.shares(requested.group_id):
             if state.start_offset >= 0 and (topic := self._view.topic_by_id(state.topic_id)):
-                stored.setdefault(topic.name, {})[state.partition] = state
-        wanted: dict[str, dict[int, None]] = {}
+                states_by_topic.setdefault(topic.name, {})[state.partition] = state
+        partitions_by_topic: dict[str, dict[int, None]] = {}
         if requested.topics is None:
-            wanted = {name: dict.fromkeys(sorted(states)) for name, states in stored.items()}
-        for named in requested.topics or ():
-            wanted.setdefault(named.topic_name, {}).update(dict.fromkeys(named.partitions))
-        # Only topics with state ask their leaders, and so need a task.
-        with_state = [name for name in wanted if name in stored]
+            partitions_by_topic = {
+                name: dict.fromkeys(sorted(states)) for name, states in states_by_topic.items()
+            }
+        for requested_topic in requested.topics or ():
+            partitions_by_topic.setdefault(requested_topic.topic_name, {}).update(
+                dict.fromkeys(requested_topic.partitions)
+            )
+        # Only topics with state need their leaders' end offsets, so only they are run concurrently.
+        with_state = [name for name in partitions_by_topic if name in states_by_topic]
         described = await asyncio.gather(
-            *(self._describe_topic(name, wanted[name], stored[name]) for name in with_state)
+            *(
+                self._describe_topic(name, partitions_by_topic[name], states_by_topic[name])
+                for name in with_state
+            )
         )
         by_name = dict(zip(with_state, described, strict=True))
         return [
             by_name.get(name) or await self._describe_topic(name, numbers, {})
-            async for name, numbers in in_turns(wanted.items())
+            async for name, numbers in in_turns(partitions_by_topic.items())
         ]
 
     async def _describe_topic(
         self, name: str, numbers: Collection[int], states: Mapping[int, ShareState]
     ) -> DescribeShareGroupOffsetsResponseTopic:
+        """Returns the start offset and lag of a topic's partitions `numbers`, with -1 where unknown.
+
+        The lag needs each partition's end offset, which is requested from its leader.
+        """
         topic = self._view.topic(name)
         infos = {number: info for number in states if topic and (info := topic.partition(number))}
-        ends: dict[int, int] = {}
+        end_offsets: dict[int, int] = {}
         for leader in {info.leader for info in infos.values() if info.leader >= 0}:
-            led = [number for number, info in infos.items() if info.leader == leader]
+            leader_partitions = [number for number, info in infos.items() if info.leader == leader]
             with suppress(AquiferError, TimeoutError):
                 async with asyncio.timeout(_LAG_TIMEOUT_S):
-                    ends |= await _list_offsets(self._services, leader, name, led, _LATEST)
+                    end_offsets |= await _list_offsets(
+                        self._services, leader, name, leader_partitions, _LATEST
+                    )
         partitions: list[DescribeShareGroupOffsetsResponsePartition] = [
             {
                 "partition_index": number,
                 "start_offset": states[number].start_offset if number in states else -1,
                 "leader_epoch": infos[number].leader_epoch if number in infos else 0,
-                "lag": _lag(states[number], ends[number]) if number in ends else -1,
+                "lag": _lag(states[number], end_offsets[number]) if number in end_offsets else -1,
                 "error_code": ErrorCode.none,
             }
             for number in numbers

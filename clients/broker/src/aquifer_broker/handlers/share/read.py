@@ -49,10 +49,12 @@ class ReadResult(TypedDict, total=False):
 
 
 class ShareRead:
-    """One long poll.
+    """The long poll of one ShareFetch request.
 
-    Members read without excluding each other. Acquisition is atomic, and a member that loses the
-    race reads again from the next offset.
+    To *acquire* records is to lock them for this member in the partition's `window`, which tracks
+    the group's records in flight. Members read without excluding each other. Acquisition is atomic,
+    and a member that loses the race reads again from the next offset. A partition's `record_bytes`
+    is its estimated size of a record.
 
     Attributes:
         results: Response fields of the partitions with records or an error.
@@ -69,7 +71,7 @@ class ShareRead:
         self._services = services
         self._session = session
         self._limits = limits
-        self._remaining = limits.max_records
+        self._remaining_records = limits.max_records
         self._changed = asyncio.Event()
         level = services.groups.configs.value(session.group_id, "share.isolation.level")
         self._isolation = (
@@ -82,7 +84,10 @@ class ShareRead:
         }
 
     async def run(self) -> None:
-        """Waits until records are acquired, a partition fails or the time is up."""
+        """Repeats attempts until records are acquired, a partition fails or the time is up.
+
+        Between attempts it waits for a partition to change. The last attempt ignores `min_bytes`.
+        """
         loop, client = asyncio.get_running_loop(), self._session.client
         deadline_s = loop.time() + self._limits.max_wait_s
         with ExitStack() as undo:
@@ -104,8 +109,12 @@ class ShareRead:
                         await self._changed.wait()
 
     async def _attempt(self, min_bytes: int) -> bool:
-        """Reads and acquires once; returns whether to retry without waiting for an event."""
-        limits, wanted = self._limits, self._remaining
+        """Reads the partitions once, and acquires records if at least `min_bytes` are available.
+
+        Returns whether the caller should poll again soon, because no event may announce the next
+        chance: a read was remote, or retention overtook it.
+        """
+        limits, wanted_records = self._limits, self._remaining_records
         reads: dict[PartitionKey, PartitionRead] = {}
         # As in Kafka, `min_bytes` refers to what the logs have, not to what may be acquired.
         missing_bytes = min(min_bytes, limits.max_bytes)
@@ -116,13 +125,17 @@ class ShareRead:
             reader=self._session.client,
         ) as fetch_pass:
             for key, share in self._shares.items():
-                if wanted <= 0 and (missing_bytes <= 0 or fetch_pass.cut_short):
+                if wanted_records <= 0 and (missing_bytes <= 0 or fetch_pass.cut_short):
                     break
-                if target := self._target(key, share, wanted):
+                if target := self._target(key, share, wanted_records):
                     read = reads[key] = await fetch_pass.read(target)
                     missing_bytes = 0 if read.remote else missing_bytes - read.available_bytes
-                    # A remote read may time out, so it leaves room for other partitions.
-                    wanted -= wanted // 2 if read.remote else read.size_bytes // share.record_bytes
+                    # A remote read may time out, so it leaves half of the records to other partitions.
+                    wanted_records -= (
+                        wanted_records // 2
+                        if read.remote
+                        else read.size_bytes // share.record_bytes
+                    )
             for download in fetch_pass.downloads:
                 download.add_done_callback(lambda _: self._changed.set())
             is_remote = any(read.remote for read in reads.values())
@@ -136,11 +149,15 @@ class ShareRead:
                     must_poll = True  # Retention has passed the offset since it was chosen.
                 elif read.error:
                     self.results[key] = {"error_code": read.error}
-                elif is_enough and read.size_bytes and self._remaining > 0:
+                elif is_enough and read.size_bytes and self._remaining_records > 0:
                     self._acquire(key, read)
         return must_poll
 
     def _target(self, key: PartitionKey, share: SharePartition, records: int) -> FetchTarget | None:
+        """Returns what to read from a partition to get about `records` records; None if nothing.
+
+        A partition whose share state is stale gets NOT_LEADER_OR_FOLLOWER in `results`.
+        """
         if share.is_stale:
             self.results[key] = {"error_code": ErrorCode.not_leader_or_follower}
             return None
@@ -160,6 +177,11 @@ class ShareRead:
         )
 
     def _acquire(self, key: PartitionKey, read: PartitionRead) -> None:
+        """Acquires records of a read for this member, and puts their batches into `results`.
+
+        If it gets none and the partition's next offset has moved, as when another member took them,
+        it triggers another attempt.
+        """
         share, session = self._shares[key], self._session
         if share.is_stale or key not in session.fetching or session.client.long_polls_ended:
             return
@@ -175,7 +197,7 @@ class ShareRead:
             session.member_id,
             read.target.fetch_offset,
             _offsets(batches, read),
-            max_records=self._remaining,
+            max_records=self._remaining_records,
             now_ms=self._services.shares.now_ms(),
             exact=self._limits.exact,
         )
@@ -189,17 +211,22 @@ class ShareRead:
         share.record_bytes = (
             len(records) // sum(batch.last_offset_delta + 1 for batch in batches) + 1
         )
-        self._remaining -= sum(run.last_offset - run.first_offset + 1 for run in acquired)
+        self._remaining_records -= sum(run.last_offset - run.first_offset + 1 for run in acquired)
         self.results[key] = {
             "records": records,
             "acquired_records": list(map(_described, acquired)),
         }
+        # Moving the partition to the end lets the others go first in the next fetch.
         del session.fetching[key]
         session.fetching[key] = None
         fetched(share.hosted.topic_id_partition.topic, len(records))
 
 
 def _offsets(batches: Sequence[RecordBatch], read: PartitionRead) -> Iterator[Batch]:
+    """Yields each batch's offsets, and whether its records may be delivered to a consumer.
+
+    Empty, control and aborted batches may not.
+    """
     for batch in batches:
         is_aborted = batch.is_transactional and any(
             aborted.producer_id == batch.producer_id

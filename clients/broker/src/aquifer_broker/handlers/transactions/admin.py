@@ -63,6 +63,11 @@ class DescribeProducersHandler:
     def _describe(
         self, behind: set[tuple[str, int]], topic: str, index: int
     ) -> DescribeProducersPartitionResponse:
+        """Returns the active producers of one partition, or its error.
+
+        `behind` has the coordinated partitions whose logs on this broker could not catch up.
+        """
+        # Any replica answers. Without one, `leader` supplies the error code.
         partition = self._partitions.get(topic, index) or self._partitions.leader(topic, index)
         if (topic, index) in behind:
             partition = ErrorCode.not_leader_or_follower
@@ -100,6 +105,7 @@ class DescribeTransactionsHandler:
         return {"transaction_states": [await self._describe(key) async for key in keys]}
 
     async def _describe(self, key: str) -> DescribeTransactionsTransactionState:
+        """Returns the state of the transactional id `key`, or its error with blank values."""
         try:
             code, state = ErrorCode.none, await self._coordinator.describe(key)
         except TransactionError as error:
@@ -157,7 +163,10 @@ class ListTransactionsHandler(ApiHandler):
 async def _matching(
     call: Call, matches: Callable[[str], object], states: Sequence[Transaction]
 ) -> list[Transaction]:
-    """The transactions whose whole id matches. One match can use up a slice, so each is followed by a pause."""
+    """Returns the transactions whose id satisfies `matches`, within a limit on the total CPU time.
+
+    A single match of a regular expression can be slow, so other requests may run after each.
+    """
     found, used_s = [], 0.0
     for state in states:
         started_s = time.thread_time()
