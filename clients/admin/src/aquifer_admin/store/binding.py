@@ -1,4 +1,8 @@
-"""Overrides the checks that tie a cluster to its store."""
+"""Overrides the checks that tie a cluster to its object store.
+
+The metadata service keeps a binding: the location, such as `s3://BUCKET/PREFIX`, of the store that
+it describes. Storage services compare their own location with it.
+"""
 
 import asyncio
 from dataclasses import dataclass
@@ -27,34 +31,41 @@ class Adoption:
 
 
 async def adopt_store(session: Session, typed: str, *, force: bool = False) -> Adoption:
-    """Binds the metadata to a store, unless the binding changes meanwhile.
+    """Binds the metadata to another store. It fails if the binding changes meanwhile.
 
     Args:
-        force: also if the storage services that answer have other stores.
+        typed: The store's location, as the operator typed it.
+        force: Binds it even if the storage services that answer use other stores.
 
     Raises:
         PreconditionError: `typed` does not clearly name the store of a storage service.
-        InvalidRequestError: it is not a location.
+        InvalidRequestError: `typed` is not a location.
     """
     current = await session.metadata.get_store_binding()
     previous = current.binding if current.HasField("binding") else None
     previous_location = previous.location if previous else None
     replicas = session.storage_replicas
     answers = await asyncio.gather(*map(_location_of, replicas))
-    served = {peer.address: own for peer, own in zip(replicas, answers, strict=True) if own}
+    locations_by_address = {
+        peer.address: answer for peer, answer in zip(replicas, answers, strict=True) if answer
+    }
     location = (
-        complete_location(typed) if force else choose_location(typed, served, previous_location)
+        complete_location(typed)
+        if force
+        else choose_location(typed, locations_by_address, previous_location)
     )
     await session.metadata.put_store_binding(
         binding=StoreBinding(location=location), expected=previous
     )
-    return Adoption(location=location, previous_location=previous_location, served=served)
+    return Adoption(
+        location=location, previous_location=previous_location, served=locations_by_address
+    )
 
 
 async def _location_of(storage: Storage) -> str:
-    """Returns a storage service's location; empty if it does not answer.
+    """Returns the location of a storage service's store; empty if the service does not answer.
 
-    That is usual here, because a service that refuses its store at its start exits.
+    No answer is usual here, because a service exits at its start if it refuses its store.
     """
     try:
         return (await storage.get_capabilities()).location

@@ -1,4 +1,8 @@
-"""Finds what needs each encryption key, and moves it to the active one."""
+"""Finds the data that needs each encryption key, and moves that data to the active key.
+
+A storage service has a key ring, and encrypts new data with the ring's active key. To rewrap an
+object is to encrypt its data key again with the active key. A link's login is encrypted too.
+"""
 
 import socket
 from collections import Counter
@@ -37,8 +41,11 @@ class References:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyUsage:
-    """What needs each key. `active` has the keys that any storage service wrote with before or
-    after the count, and `unexamined` a sentence for each place that may need others.
+    """The data that needs each key.
+
+    Attributes:
+        active: The keys that any storage service wrote with, before or after the count.
+        unexamined: A sentence for each place that could not be examined, and may need other keys.
     """
 
     active: list[str]
@@ -53,8 +60,12 @@ class KeyUsage:
 
 
 async def read_key_usage(session: Session, progress: Progress = unobserved) -> KeyUsage:
-    """Reads every manifest in the store, and the links."""
-    before, missed_before = await _active_keys(session)
+    """Counts the stored objects and link logins that need each key.
+
+    It reads every manifest in the store. The active keys are read both before and after the count,
+    since they may change meanwhile.
+    """
+    active_before, missed_before = await _active_keys(session)
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], str] = {}
     advance = progress("reading manifests", None)
@@ -63,25 +74,25 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
             counts[reference.key_id, reference.kind] += 1
             examples.setdefault((reference.key_id, reference.kind), reference.object_key)
             advance(1)
-    logins, unread = await read_link_keys(session)
+    logins, missed_links = await read_link_keys(session)
     for name, key_id in logins.items():
         counts[key_id, "link login"] += 1
         examples.setdefault((key_id, "link login"), name)
-    after, missed_after = await _active_keys(session)
+    active_after, missed_after = await _active_keys(session)
     return KeyUsage(
-        active=sorted(before | after),
+        active=sorted(active_before | active_after),
         references=[
             References(key_id=key_id, kind=kind, objects=count, example=examples[key_id, kind])
             for (key_id, kind), count in sorted(counts.items())
         ],
-        unexamined=list(dict.fromkeys([*missed_before, *missed_after, *unread])),
+        unexamined=list(dict.fromkeys([*missed_before, *missed_after, *missed_links])),
     )
 
 
 async def require_known_key(session: Session, key_id: str) -> None:
-    """Raises `UsageError` if the rings lack the key.
+    """Raises `UsageError` if the storage services have keys, but none with this id.
 
-    Nothing needs a misspelt one, which says nothing about the key that was meant.
+    No data needs a misspelt key, and that answer would say nothing about the key that was meant.
     """
     answers = await in_parallel(storage.get_capabilities() for storage in session.storage_replicas)
     known = sorted({each for answer in answers for each in answer.key_ids})
@@ -112,10 +123,13 @@ async def read_link_keys(session: Session) -> tuple[dict[str, str], list[str]]:
 async def rewrap_key(
     session: Session, key_id: str, progress: Progress = unobserved
 ) -> tuple[Outcomes[Rewrapped], int, int]:
-    """Rewraps all that needs a key. Returns the segments, and the numbers of WAL files and mirror objects.
+    """Rewraps the segments, WAL files and journal mirror objects that need a key.
+
+    Returns:
+        The outcome for the segments, and the numbers of rewrapped WAL files and mirror objects.
 
     Raises:
-        UsageError: the key is unknown or still active.
+        UsageError: The key is unknown or still active.
     """
     active, _ = await _active_keys(session)
     if key_id in active:
@@ -124,7 +138,8 @@ async def rewrap_key(
         )
     stored = [segment async for segment in session.storage.stored_segments("", _WHOLE_STORE_S)]
     segments = [segment.metadata for segment in stored if segment.key_id == key_id]
-    if not segments:  # Otherwise the key is not misspelt, and each segment says that it is missing.
+    # If segments use the key, its id is not misspelt, and each segment reports a missing key itself.
+    if not segments:
         await require_known_key(session, key_id)
     outcomes = await rewrap_segments(session, segments, progress)
     response = await session.storage.rewrap_wal_files.within(_WHOLE_STORE_S)(key_id=key_id)
@@ -141,9 +156,9 @@ async def rewrap_trash(session: Session, key_id: str) -> int:
 
 
 async def _active_keys(session: Session) -> tuple[set[str], list[str]]:
-    """Asks the replicas in `--storage`, and all others that report to the metadata service.
+    """Returns the active keys of all storage replicas, and a sentence for each replica it missed.
 
-    Also returns a sentence for each that was missed.
+    It asks the replicas in `--storage`, and all others that report to the metadata service.
     """
     named = (await session.by_address()).storage_replicas
     active = set(await in_parallel(map(_active_key, named)))
@@ -175,16 +190,19 @@ async def _active_key(storage: Storage) -> str:
 
 
 async def _other_replicas(session: Session, named: Sequence[Storage]) -> list[Replica]:
-    """Returns the storage replicas that may be running, except for the named ones."""
+    """Returns the storage replicas in the roster that may be running, except for those in `named`.
+
+    The roster is the metadata service's list of the replicas that report to it.
+    """
     replicas = list(map(replica_from_pb, (await session.metadata.describe_roster()).replicas))
-    asked = [
+    named_in_roster = [
         replica_at(replicas, Role.STORAGE, address, await resolved(address), socket.gethostname())
         for address in (storage.address for storage in named)
     ]
     return [
         replica
         for replica in replicas
-        if replica.service == Role.STORAGE and replica not in asked
+        if replica.service == Role.STORAGE and replica not in named_in_roster
         if replica.state != STOPPED and not replica.is_replaced
     ]
 

@@ -1,4 +1,8 @@
-"""Finds the location that an operator means. Storage services compare locations exactly."""
+"""Finds the store location that an operator means, such as `s3://BUCKET/PREFIX`.
+
+Storage services compare locations exactly, so what the operator has `typed` must be matched to
+their spelling.
+"""
 
 import re
 from collections.abc import Mapping
@@ -13,25 +17,28 @@ _LOCATION: Final = re.compile(r"(?:s3|gs|az)://[^/\s@]+/.*|file:///.*", re.DOTAL
 
 
 def choose_location(typed: str, served: Mapping[str, str], bound: str | None) -> str:
-    """The location of a storage service that `typed` means. If none answered, `typed` in their spelling.
+    """Returns the location of the storage service's store that `typed` matches.
+
+    If no service answered, returns `typed` as a storage service would spell it.
 
     Args:
-        served: the locations of the storage services that answered, by address.
-        bound: the location in metadata.
+        served: The locations of the storage services that answered, by address.
+        bound: The location in metadata.
 
     Raises:
-        PreconditionError: it means none of their locations, or several.
-        InvalidRequestError: it is not a location.
+        PreconditionError: `typed` matches none of the services' locations or several, or no service
+            answered and it differs from `bound` only in spelling.
+        InvalidRequestError: `typed` is not a location.
     """
     if typed in served.values():
         return typed
     if served:
-        meant = {location for location in served.values() if _means(typed, location)}
-        if len(meant) == 1:
-            return meant.pop()
-        theirs = ", ".join(f"{address} has {location}" for address, location in served.items())
+        matching = {location for location in served.values() if _means(typed, location)}
+        if len(matching) == 1:
+            return matching.pop()
+        listing = ", ".join(f"{address} has {location}" for address, location in served.items())
         raise _refusal(
-            f"no storage service that answers has exactly {quotable(typed)}: {theirs}. Give one "
+            f"no storage service that answers has exactly {quotable(typed)}: {listing}. Give one "
             "of these, or add --force to adopt the store of a service that is stopped; those on "
             "other stores then stop copying and deleting"
         )
@@ -46,10 +53,10 @@ def choose_location(typed: str, served: Mapping[str, str], bound: str | None) ->
 
 
 def complete_location(typed: str) -> str:
-    """Completes `typed` with the scheme and the slash after the bucket, as every storage service spells it.
+    """Returns `typed` with the canonical scheme and a slash after the bucket, as services spell it.
 
     Raises:
-        InvalidRequestError: it is not a location.
+        InvalidRequestError: `typed` is not a location.
     """
     scheme, path = _split(typed)
     location = f"{scheme}://{path}" if "/" in path else f"{scheme}://{path.strip()}/"

@@ -27,7 +27,7 @@ ACL_COLUMNS: Final = (
 
 
 def acl_rows(acls: Iterable[Acl]) -> list[Document]:
-    """Spells ACLs as the options do."""
+    """Returns a row for each ACL, with its enum values spelled as in the command-line options."""
     return [
         {
             "principal": acl.principal,

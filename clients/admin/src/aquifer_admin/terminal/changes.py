@@ -25,7 +25,10 @@ async def delete_shown(
     dry_run: bool,
     yes: bool,
 ) -> Report:
-    """Shows the rows and asks before it calls `delete`; a dry run does neither."""
+    """Calls `delete` after the user has confirmed the rows, and returns the report.
+
+    `yes` skips the confirmation. A dry run neither asks nor deletes.
+    """
     if not dry_run:
         if not yes:
             confirm(f"Delete {counted(len(rows), noun)}?", table("To delete", columns, rows))

@@ -47,7 +47,7 @@ _DEFAULTS = {
 
 
 def _addresses(role: Role) -> Any:
-    """The option with the addresses of a service."""
+    """Returns the annotated type of the option that takes a service's addresses."""
     return Annotated[
         str,
         typer.Option(
@@ -68,6 +68,7 @@ def _existing(path: Path | None) -> Path | None:
 
 
 def _file(name: str, variable: str, text: str) -> Any:
+    """Returns the annotated type of a connection option that names an existing file."""
     return Annotated[
         Path | None,
         typer.Option(
@@ -141,14 +142,20 @@ class StrictCommand(PlainCommand):
     """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        single = {option.name: option for option in self.get_params(ctx) if not option.multiple}
+        """Checks for repeated options with a trial parse, and then parses as usual."""
+        single_valued = {
+            option.name: option for option in self.get_params(ctx) if not option.multiple
+        }
         parser = self.make_parser(ctx)
+        # The trial parser collects every value of an option, instead of only the last.
         for option in (*parser._long_opt.values(), *parser._short_opt.values()):
             option.action = option.action.replace("store", "append")
         given, _, _ = parser.parse_args(list(args))
         for name, values in given.items():
-            if isinstance(values, list) and name in single and len(set(values)) > 1:
-                flags = " or ".join([*single[name].opts, *single[name].secondary_opts])
+            if isinstance(values, list) and name in single_valued and len(set(values)) > 1:
+                flags = " or ".join(
+                    [*single_valued[name].opts, *single_valued[name].secondary_opts]
+                )
                 raise typer.BadParameter(f"{flags} is given twice, and takes one value")
         return super().parse_args(ctx, args)
 
@@ -167,29 +174,32 @@ def command[**P](
     [Callable[Concatenate[Session, P], Awaitable[Report]]],
     Callable[Concatenate[Session, P], Awaitable[Report]],
 ]:
-    """Adds a coroutine function as a command; its first parameter is the session, the others are the command's own.
+    """Returns a decorator that registers a coroutine function as a command of `app`.
 
-    The command gets the shared options, prints the report and exits with its code.
+    The function's first parameter is the session, and the others are the command's own arguments.
+    The command also gets the shared options, prints the function's report, and exits with its code.
 
     Args:
-        asks_kafka: it also gets the options of `KafkaOptions`.
-        talks_kafka: likewise, for a command that uses the Kafka protocol with broker nodes too.
-        nodes_only: where there is only Apache Kafka, a line says why the report is empty.
-        kafka_tool: there, a failure says that the command does not apply, and names this tool.
-        on_read_replica: it may look at a read replica's metadata. Kafka requests always may go there.
-        hidden: the help of its group does not list it.
+        asks_kafka: The command also gets the options of `KafkaOptions`, to ask Apache Kafka.
+        talks_kafka: It gets those options because it uses the Kafka protocol with broker nodes too.
+        nodes_only: In a deployment with only Apache Kafka, a notice says why the report is empty.
+        kafka_tool: In such a deployment, a failure says that the command does not apply, and names
+            this tool of Kafka.
+        on_read_replica: The command may use a read replica's metadata. Kafka requests may always go
+            to a read replica.
+        hidden: The help of the command's group does not list it.
     """
-    options_given = _SHARED | (_KAFKA if asks_kafka or talks_kafka else {})
+    shared_options = _SHARED | (_KAFKA if asks_kafka or talks_kafka else {})
     if talks_kafka:
-        options_given["bootstrap"] = (kafka_options.BootstrapOption, None)
+        shared_options["bootstrap"] = (kafka_options.BootstrapOption, None)
 
     def register(
         function: Callable[Concatenate[Session, P], Awaitable[Report]],
     ) -> Callable[Concatenate[Session, P], Awaitable[Report]]:
-        own = list(inspect.signature(function).parameters.values())[1:]
+        own_parameters = list(inspect.signature(function).parameters.values())[1:]
 
         def run(**arguments: Any) -> None:
-            shared = {key: arguments.pop(key) for key in options_given}
+            shared = {key: arguments.pop(key) for key in shared_options}
             options = _connection_options(shared)
             _check_choice(arguments)
 
@@ -204,8 +214,9 @@ def command[**P](
             emit(report, as_json=shared["as_json"])
             raise typer.Exit(report.exit_code)
 
+        # Typer builds the command line from the signature, so `run` declares both sets of options.
         functools.update_wrapper(run, function)
-        parameters = [*own, *_parameters(options_given)]
+        parameters = [*own_parameters, *_parameters(shared_options)]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
         app.command(name, hidden=hidden, cls=StrictCommand)(run)
@@ -215,9 +226,10 @@ def command[**P](
 
 
 def _check_choice(arguments: Mapping[str, Any]) -> None:
-    """Refuses an empty topic or id in a command that needs consent.
+    """Refuses an empty topic or topic id in a command that has one of the `_CONSENTS` options.
 
-    A script's unset variable would choose all topics, or the wrong one.
+    Such a command changes something, and a script's unset variable would choose all topics, or the
+    wrong one.
     """
     if arguments.keys().isdisjoint(_CONSENTS):
         return
@@ -229,9 +241,11 @@ def _check_choice(arguments: Mapping[str, Any]) -> None:
 async def _explained(
     session: Session, work: Awaitable[Report], tool: str | None, *, nodes_only: bool
 ) -> Report:
-    """Runs a command, and explains its result where there are no broker nodes.
+    """Awaits a command's `work`, and adds an explanation to a confusing failure or result.
 
-    There it finds nothing to change, so it can run first.
+    A missing topic gets a hint if it is in the trash. In a deployment with only Apache Kafka, a
+    failure is replaced by a pointer to Kafka's `tool`, and a `nodes_only` command gets a notice.
+    The work can run before that check, because it finds nothing to change in such a deployment.
     """
     text = f"{_NODES_ONLY}; for Apache Kafka, use {tool}" if tool else _NODES_ONLY
 
@@ -273,6 +287,7 @@ def _parameters(options: dict[str, tuple[Any, Any]]) -> list[inspect.Parameter]:
 
 
 def _connection_options(given: dict[str, Any]) -> ConnectionOptions:
+    """Validates the values of the shared options, and returns them as `ConnectionOptions`."""
     certificate, key = given["tls_certificate"], given["tls_key"]
     if (certificate is None) is not (key is None):
         raise typer.BadParameter("--tls-certificate and --tls-key must be used together")
@@ -292,7 +307,7 @@ def _connection_options(given: dict[str, Any]) -> ConnectionOptions:
 
 def _parse_addresses(role: Role, text: str) -> tuple[str, ...]:
     parts = tuple(part.strip() for part in text.split(",") if part.strip())
-    for part in parts or ("",):
+    for part in parts or ("",):  # An empty list fails as an invalid address.
         if _ADDRESS.fullmatch(part) is None:
             raise typer.BadParameter(
                 f"invalid address {quotable(part)!r}; {role.option} takes a comma-separated list of host:port"

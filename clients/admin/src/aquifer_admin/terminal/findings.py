@@ -34,7 +34,11 @@ def finding_lines(findings: Sequence[Finding]) -> list[str]:
 
 
 def with_audit(report: Report, findings: Sequence[Finding]) -> Report:
-    """Adds findings to the report of a command that has done its work. Only a certain loss makes it fail."""
+    """Returns a report with the audit's findings added to its document and its body.
+
+    The command has already done its work, so it fails only if a finding proves that records are
+    lost.
+    """
     is_lost = any(
         (finding.is_error and finding.code in LOSSES | MOVED_BOUNDS)
         or finding.code is FindingCode.LOG_END_FELL

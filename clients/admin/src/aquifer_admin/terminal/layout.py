@@ -48,7 +48,12 @@ class Heading:
 
 
 class FittedTable:
-    """A Rich renderable. If the table is too wide it wraps text, then headings, then moves columns below their rows."""
+    """A Rich renderable that fits a table into the console's width.
+
+    If the table is too wide, it first wraps the values of the columns that allow it, then wraps the
+    headings, and then moves columns out of the row to a labelled line below it. Column 0 names the
+    row and never moves. `_widest` has the width of each column's widest value.
+    """
 
     def __init__(self, headings: Sequence[Heading], rows: Sequence[Sequence[Cell]]) -> None:
         self._headings = headings
@@ -59,14 +64,21 @@ class FittedTable:
         ]
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        """Yields the headings, and then each row followed by its moved columns."""
         widths = self._plan(options.max_width)
-        below = [column for column in range(len(self._headings)) if column not in widths]
-        titles = {n: textwrap.wrap(self._headings[n].text, width) for n, width in widths.items()}
+        moved_columns = [column for column in range(len(self._headings)) if column not in widths]
+        titles = {
+            number: textwrap.wrap(self._headings[number].text, width)
+            for number, width in widths.items()
+        }
         height = max(map(len, titles.values()))
-        padded = {n: Cell([""] * (height - len(lines)) + lines) for n, lines in titles.items()}
+        padded = {
+            number: Cell([""] * (height - len(lines)) + lines) for number, lines in titles.items()
+        }
         yield from self._lines(padded, widths, _HEADER)
         for row in self._rows:
             cells = {column: row[column] for column in widths}
+            # A name that is too wide for column 0 gets a line of its own above the row.
             if any(cell_len(line) > widths[0] for line in row[0].lines):
                 yield Text("\n".join(row[0].lines), _BAD if row[0].is_bad else "", overflow="fold")
                 cells[0] = Cell([])
@@ -74,8 +86,13 @@ class FittedTable:
                 if self._headings[column].wraps and self._widest[column] > widths[column]:
                     cells[column] = _wrapped(console, cell, widths[column])
             yield from self._lines(cells, widths)
-            if rest := [self._labelled(n, row[n]) for n in below if _has_value(row[n])]:
-                text = Text(_GAP, overflow="fold").join(rest)
+            if labelled_values := [
+                self._labelled(number, row[number])
+                for number in moved_columns
+                if _has_value(row[number])
+            ]:
+                text = Text(_GAP, overflow="fold").join(labelled_values)
+                # A command must stay on one line, so that it can be pasted.
                 if COMMAND_START in text.plain:
                     for line in wrapped(text.plain, options.max_width - _INDENT):
                         yield from (Segment(" " * _INDENT + line), Segment.line())
@@ -83,7 +100,11 @@ class FittedTable:
                     yield Padding(text, (0, 0, 0, _INDENT), expand=False)
 
     def _plan(self, width: int) -> dict[int, int]:
-        """The columns that stay in the row, with their widths."""
+        """Returns the width of each column that stays in the row, by column number.
+
+        While the columns do not fit, it first stops making room for overlong names in column 0, and
+        then moves one column after another below the row.
+        """
         kept = list(range(len(self._headings)))
         widest = list(self._widest)
         while True:
@@ -106,22 +127,28 @@ class FittedTable:
     def _fit(
         self, kept: Sequence[int], widest: Sequence[int], width: int, *, split_headings: bool
     ) -> dict[int, int] | None:
-        widths, wanted = {}, {}
+        """Returns the widths of the `kept` columns, or None if they cannot fit into `width`.
+
+        Each column starts at its minimum width, and the wrapping columns then share the spare
+        width. With `split_headings`, a heading needs only the width of its longest word.
+        """
+        widths, full_widths = {}, {}
         for column in kept:
             heading = self._headings[column]
             words = heading.text.split() if split_headings else [heading.text]
-            least = max([1, *map(cell_len, words)])
-            widths[column] = wanted[column] = max(least, widest[column])
+            heading_width = max([1, *map(cell_len, words)])
+            widths[column] = full_widths[column] = max(heading_width, widest[column])
             if heading.wraps and column:
-                widths[column] = max(least, min(widest[column], _NARROWEST_TEXT))
+                widths[column] = max(heading_width, min(widest[column], _NARROWEST_TEXT))
         spare = width - sum(widths.values()) - len(_GAP) * (len(kept) - 1)
         if spare < 0:
             return None
-        short = sorted(
-            (column for column in kept if wanted[column] > widths[column]), key=wanted.__getitem__
+        narrowed = sorted(
+            (column for column in kept if full_widths[column] > widths[column]),
+            key=full_widths.__getitem__,
         )
-        for done, column in enumerate(short):
-            added = min(wanted[column] - widths[column], spare // (len(short) - done))
+        for index, column in enumerate(narrowed):
+            added = min(full_widths[column] - widths[column], spare // (len(narrowed) - index))
             widths[column] += added
             spare -= added
         return widths
@@ -129,17 +156,18 @@ class FittedTable:
     def _lines(
         self, cells: dict[int, Cell], widths: dict[int, int], style: Style | None = None
     ) -> Iterator[Segment]:
+        """Yields the terminal lines of one row. Padding is held back until text follows it."""
         for texts in zip_longest(*(cell.lines for cell in cells.values()), fillvalue=""):
-            pending = ""
+            pending_spaces = ""
             for (column, cell), text in zip(cells.items(), texts, strict=True):
                 padding = " " * (widths[column] - cell_len(text))
                 before, after = (padding, "") if self._headings[column].is_right else ("", padding)
-                pending += before
+                pending_spaces += before
                 if text:
-                    yield Segment(pending)
+                    yield Segment(pending_spaces)
                     yield Segment(text, _BAD if cell.is_bad else style)
-                    pending = ""
-                pending += after + _GAP
+                    pending_spaces = ""
+                pending_spaces += after + _GAP
             yield Segment.line()
 
     def _labelled(self, number: int, cell: Cell) -> Text:

@@ -1,4 +1,8 @@
-"""Shows the plan, progress and result of `aquifer rebalance` and `aquifer brokers drain`."""
+"""Shows the plan, progress and result of `aquifer rebalance` and `aquifer brokers drain`.
+
+A move is the reassignment of one partition. A proposal is the planned moves and leader elections,
+and an outcome says how far they have got.
+"""
 
 import sys
 from collections.abc import Iterator, Sequence
@@ -20,7 +24,7 @@ from aquifer_admin.terminal.render import Report, progress_by_bytes, progress_by
 
 
 def moves_report(proposal: Proposal, outcome: Outcome, *notes: str) -> Report:
-    """The plan, what has become of it, and `notes` on what to do next."""
+    """Returns the report of a proposal and its outcome, followed by `notes` on what to do next."""
     moves, brokers = list(map(asdict, proposal.moves)), list(map(asdict, proposal.brokers))
     moving = list(map(asdict, outcome.moving))
     document: Document = {
@@ -51,7 +55,7 @@ def moves_report(proposal: Proposal, outcome: Outcome, *notes: str) -> Report:
 
 
 def cancellation_report(cancelled: Cancellation, *notes: str) -> Report:
-    """The moves that were undone or would be, and `notes` on what follows."""
+    """Returns the report of the moves that were cancelled or would be, followed by `notes`."""
     moves, errors = cancelled.moves, cancelled.errors
     rows = list(map(asdict, moves))
     if not moves:
@@ -74,7 +78,10 @@ def cancellation_report(cancelled: Cancellation, *notes: str) -> Report:
 
 @contextmanager
 def progress_of_moves(moving: Sequence[MoveInProgress]) -> Iterator[OnProgress]:
-    """A bar of bytes, or of partitions if their sizes are unknown."""
+    """Shows a progress bar, and yields a function that updates it from the unfinished moves.
+
+    The bar counts bytes, or partitions if the sizes are unknown or zero.
+    """
     if sys.stderr.isatty():
         print(
             "If you interrupt, the moves continue; run the command again to resume.",
@@ -85,15 +92,20 @@ def progress_of_moves(moving: Sequence[MoveInProgress]) -> Iterator[OnProgress]:
     with progress_by_bytes() if total_bytes else progress_by_count() as progress:
         task = progress.add_task("Moving", total=total)
 
-        def show(left: Sequence[MoveInProgress]) -> None:
-            rest = sum(move.remaining_bytes or 0 for move in left) if total_bytes else len(left)
-            description = f"Moving {counted(len(left), 'partition')}"
-            progress.update(task, completed=max(0, total - rest), description=description)
+        def show(unfinished: Sequence[MoveInProgress]) -> None:
+            remaining = (
+                sum(move.remaining_bytes or 0 for move in unfinished)
+                if total_bytes
+                else len(unfinished)
+            )
+            description = f"Moving {counted(len(unfinished), 'partition')}"
+            progress.update(task, completed=max(0, total - remaining), description=description)
 
         yield show
 
 
 def _forecast(proposal: Proposal, outcome: Outcome) -> list[str]:
+    """Returns the closing sentences for a proposal that was not applied."""
     if proposal.moves:
         size = "" if proposal.copy_bytes is None else f" that copy {as_bytes(proposal.copy_bytes)}"
         return [
@@ -111,6 +123,7 @@ def _forecast(proposal: Proposal, outcome: Outcome) -> list[str]:
 
 
 def _result(proposal: Proposal, outcome: Outcome) -> list[str]:
+    """Returns the closing sentences for an applied proposal; none if it had errors."""
     if outcome.errors:
         return []
     if outcome.moving:

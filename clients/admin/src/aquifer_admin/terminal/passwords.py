@@ -1,6 +1,7 @@
 """Reads a new password from a file, standard input or a prompt.
 
-No error quotes it, or the file's name, which may be it.
+No error quotes the password. None quotes the file's name either, because the user may have given
+the password in its place.
 """
 
 import getpass
@@ -17,10 +18,12 @@ _MAX_BYTES: Final = 4096
 
 
 def read_password(file: str | None) -> str:
-    """Reads a password from a file. If that is None or `-`, reads standard input, with a prompt on a terminal.
+    """Reads a password from a file, or from standard input if `file` is None or `-`.
+
+    If standard input is a terminal, it prompts for the password twice.
 
     Raises:
-        UsageError: it is unreadable, or is not one line of printable text.
+        UsageError: The password is unreadable, or is not one line of printable text.
     """
     from_input = file in (None, "-")
     source = "standard input" if from_input else "--password-file"

@@ -24,11 +24,11 @@ def is_interactive() -> bool:
 
 
 def confirm(question: str, subject: RenderableType | None = None) -> None:
-    """Shows the subject and asks.
+    """Shows `subject`, if given, and asks a yes-or-no question. Returns if the answer is yes.
 
     Raises:
-        Abort: the answer is no.
-        BadParameter: there is no terminal.
+        Abort: The answer is no.
+        BadParameter: There is no terminal.
     """
     if not is_interactive():
         raise typer.BadParameter("cannot prompt for confirmation; pass --yes")
@@ -57,12 +57,13 @@ def confirm_loss(text: str | None, *, yes: bool) -> None:
 
 @contextmanager
 def cancelling_on_signals() -> Iterator[None]:
-    """Cancels the running task on SIGTERM and SIGHUP too, so that it can undo what it has begun."""
+    """Makes SIGTERM and SIGHUP cancel the running task, so that it can undo what it has begun."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
     with ExitStack() as stack:
         for number in (signal.SIGTERM, signal.SIGHUP):
-            if signal.getsignal(number) is signal.SIG_DFL:  # `nohup` ignores one
+            # A signal that is ignored, as SIGHUP is under `nohup`, stays ignored.
+            if signal.getsignal(number) is signal.SIG_DFL:
                 with suppress(ValueError):  # not the main thread
                     signal.signal(number, lambda *_: loop.call_soon_threadsafe(task.cancel))
                     stack.callback(signal.signal, number, signal.SIG_DFL)
@@ -71,7 +72,10 @@ def cancelling_on_signals() -> Iterator[None]:
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """The event loop would defer an interrupt until a blocking read has ended."""
+    """Lets SIGINT raise `KeyboardInterrupt` at once within the block.
+
+    The event loop's handler would defer the interrupt until a blocking read has ended.
+    """
     with ExitStack() as stack:
         with suppress(ValueError):  # not the main thread
             before = signal.signal(signal.SIGINT, signal.default_int_handler)

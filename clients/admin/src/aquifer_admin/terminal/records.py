@@ -57,6 +57,7 @@ class RecordPrinter:
         mode = os.fstat(self._descriptor).st_mode
         self.is_file = not (self._is_terminal or stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode))
         self._is_pipe = stat.S_ISFIFO(mode)
+        # With an empty event mask, the poll reports only errors and a reader that has gone.
         self._hang_up = select.poll()
         self._hang_up.register(self._descriptor, 0)
 
@@ -88,7 +89,8 @@ class RecordPrinter:
         """
         pause_s = _POLL_S
         while True:
-            # A reader may take the rest and leave between the two looks, so this one is the first.
+            # The hang-up is checked before the pipe's content. In the other order, a reader that
+            # takes the rest and exits between the checks would look like a broken pipe.
             is_gone = bool(self._hang_up.poll(0))
             if self.is_read:
                 return
@@ -109,6 +111,7 @@ class RecordPrinter:
                 raise OutputError(f"standard output: {error.strerror}") from error
 
     def _line(self, record: Message) -> bytes:
+        """Returns a record's output line, as JSON or as text. Text for a terminal is escaped."""
         layout = self._layout
         if layout.as_json:
             return json.dumps(_document(record)).encode() + b"\n"
@@ -116,8 +119,8 @@ class RecordPrinter:
         if layout.key_separator is not None:
             line = (record.key() or b"") + layout.key_separator + line
         if layout.offsets:
-            place = f"{record.partition()}\t{record.offset()}\t{as_time(_timestamp_ms(record))}\t"
-            line = place.encode() + line
+            prefix = f"{record.partition()}\t{record.offset()}\t{as_time(_timestamp_ms(record))}\t"
+            line = prefix.encode() + line
         if self._is_terminal:
             parts = line.decode(errors="backslashreplace").split("\t")
             line = "\t".join(map(escaped, parts)).encode(self._encoding, "backslashreplace")
@@ -137,6 +140,7 @@ def _document(record: Message) -> Document:
 
 
 def _headers(record: Message) -> Document:
+    """Returns the JSON fields for a record's headers, or an error field if a name is not UTF-8."""
     try:
         # For a name that is not UTF-8 the client returns a broken list and leaves an exception set.
         # Python's optimised method call misses that, and the process crashes; `methodcaller` checks.

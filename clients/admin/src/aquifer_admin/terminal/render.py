@@ -92,19 +92,19 @@ def table(
 
 def details(title: str, columns: Sequence[Column], document: Document) -> RenderableType:
     """Renders one document, with a line for each field."""
-    made = Table(
+    grid = Table(
         title=Text(escaped(title), style="table.title"),
         title_justify="left",
         show_header=False,
         box=None,
         pad_edge=False,
     )
-    made.add_column(style="bold")
-    made.add_column(overflow="fold")
+    grid.add_column(style="bold")
+    grid.add_column(overflow="fold")
     for column in columns:
         lines, is_bad = _cell(column, document[column.key])
-        made.add_row(column.header, Text("\n".join(lines), style="bold red" if is_bad else ""))
-    return made
+        grid.add_row(column.header, Text("\n".join(lines), style="bold red" if is_bad else ""))
+    return grid
 
 
 def sentences(texts: Sequence[str]) -> RenderableType:

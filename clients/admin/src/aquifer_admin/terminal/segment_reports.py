@@ -100,6 +100,11 @@ def _report(
     outcomes: Outcomes[Any],
     **totals: int,
 ) -> Report:
+    """Returns the report of an operation on segments: `rows`, then the skipped and failed ones.
+
+    `title` is the operation's past participle, such as "Verified". `totals` are added to the JSON
+    document.
+    """
     errors = [
         {"segment_id": segment_id, "error_reason": error.reason.value, "error": error.message}
         for segment_id, error in outcomes.errors

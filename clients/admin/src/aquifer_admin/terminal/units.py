@@ -46,6 +46,7 @@ def duration_ms(text: str) -> int:
     if any(unit == "M" for _, unit in terms):
         raise _invalid("duration", text, "M could be minutes or months; use m, or days such as 30d")
     units = [_MS.get(unit.lower(), 0) for _, unit in terms]
+    # Every unit must be known and appear once, with the largest first.
     if not terms or not all(units) or units != sorted(set(units), reverse=True):
         raise _invalid("duration", text, _DURATION_FORMS)
     total = sum(number * unit for (number, _), unit in zip(terms, units, strict=True))
@@ -53,7 +54,7 @@ def duration_ms(text: str) -> int:
 
 
 def seconds(text: str | float) -> float:
-    """A time limit from 0.1 s to one week: a duration, or a number of seconds."""
+    """Parses a time limit from 0.1 s to one week, given as a duration or a number of seconds."""
     try:
         value = float(text)
     except ValueError:
@@ -77,7 +78,7 @@ def size_bytes(text: str | int) -> int:
 
 
 def size_up_to(max_bytes: int) -> Callable[[str | int], int]:
-    """A parser of sizes with an upper bound."""
+    """Returns a parser of sizes that refuses any size above `max_bytes`."""
 
     def parse(text: str | int) -> int:
         if (value := size_bytes(text)) > max_bytes:
@@ -96,9 +97,11 @@ def bytes_per_second(text: str | int) -> int:
 
 
 def topic_config_value(key: str, text: str) -> str:
-    """A topic config as Kafka stores it: `7d` becomes `604800000` for a key that ends in `.ms`.
+    """Converts a topic config's value with a unit into the number that Kafka stores.
 
-    Plain numbers, and the values of other keys, are returned as they are.
+    For example, `7d` becomes `604800000` for a key that ends in `.ms`, and `unlimited` becomes `-1`
+    for a retention key. Plain numbers, and the values of keys that name no unit, are returned
+    unchanged.
     """
     unit = key.rpartition(".")[2]
     if key not in TOPIC_DEFINITIONS or unit not in ("bytes", "ms", "minutes") or _is_integer(text):

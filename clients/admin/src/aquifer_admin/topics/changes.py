@@ -39,7 +39,11 @@ async def alter_topic(
     partitions: int | None,
     validate_only: bool,
 ) -> Alteration:
-    """Grows a topic to `partitions`, and unless that is refused applies the changes."""
+    """Increases a topic's partition count to `partitions`, if given, and changes its configs.
+
+    If the increase is refused, the configs stay unchanged. `topic_id` selects the topic if several
+    have its name.
+    """
 
     await require_unambiguous(metadata, name, topic_id)
     extended = None
@@ -71,6 +75,7 @@ async def alter_topic(
 
 
 async def _conversion_notices(metadata: Metadata, name: str) -> tuple[str, ...]:
+    """Returns a notice if the topic is being converted to a coordinated one, and otherwise none."""
     topics = (await metadata.snapshot()).topics
     if not any(topic.name == name and conversion_of(topic.configs) for topic in topics):
         return ()

@@ -1,5 +1,14 @@
-"""Rebuilds the journal: reads the mirror, WAL files and segments, replays each partition, and
-writes a new generation.
+"""Rebuilds the journal of the coordinated topics from the bucket.
+
+It reads the mirror, WAL files and segments, replays each partition's log, and writes the result as
+a new generation of the journal.
+
+The journal records which batch got which offset, and the mirror is its copy in the bucket. An entry
+is an encoded batch or transaction marker. A batch's entry is a placeholder that points into a WAL
+file. An undecided batch is in a WAL file, but has no entry; a shard's floor is the WAL epoch up to
+which no batch is undecided. A lacking segment is one whose records cannot be read. A stale batch is
+an undecided one that would undo later writes to a compacted topic. The manifest is the cluster
+manifest from which the topics were restored. A rehearsal is a rebuild with a read-only store.
 """
 
 import sqlite3
@@ -99,7 +108,10 @@ async def rebuild_journal(
 ) -> RebuiltJournal:
     """Rebuilds the journal after the cluster's restore, as a dry run if the restore was one.
 
-    `segments` are the segments that the database gets, and `lacking` those whose records cannot be read.
+    Args:
+        segments: The segments that the database gets.
+        lacking: The segments whose records cannot be read.
+        keep_stale: Appends stale batches instead of leaving them out.
 
     Raises:
         PreconditionError: The temporary directory is full.
@@ -117,6 +129,23 @@ async def rebuild_journal(
 
 
 class _Rebuild:
+    """One rebuild of the journal: `read` collects the sources, and `write` replays and stores them.
+
+    Attributes:
+        _spool: The entries and the undecided batches, by log.
+        _database: The journal in the database; None unless it belongs to this cluster.
+        _floor: The new generation's floor, which is no lower than any WAL epoch that was found.
+        _mirrored_epoch: The highest WAL epoch of any round that was read.
+        _decided_epoch: The lowest floor of the shards that were read.
+        _logs: What is known of each log to rebuild, besides its entries.
+        _trimmed_offsets: The offset below which an undamaged mirror has released a log's entries.
+        _manifest_shards: The shard of each log in the manifest.
+        _names: The topic names, by id.
+        _with_start: The logs whose start offset is recorded.
+        _restored: The ids of the restored topics, including those in the trash.
+        _ignored: The ids of the topics that the restore has excluded.
+    """
+
     def __init__(
         self,
         clients: Clients,
@@ -143,7 +172,7 @@ class _Rebuild:
         )
         self._lacking: defaultdict[LogKey, list[PlannedSegment]] = defaultdict(list)
         self._trimmed_offsets: dict[LogKey, int] = {}
-        self._known = {
+        self._manifest_shards = {
             _key_of(log.topic_id, log.partition): log.shard for log in restore.result.known_logs
         }
         ids = list(map(KafkaUuid.parse, restore.result.topic_ids))
@@ -153,13 +182,13 @@ class _Rebuild:
         }
         self._names = dict(zip(ids, restore.result.topics, strict=True)) | trashed
         for log in (*restore.result.known_logs, *restore.result.trashed_logs):
-            stamped = log.timestamp_type == "LogAppendTime" if log.timestamp_type else None
+            has_append_time = log.timestamp_type == "LogAppendTime" if log.timestamp_type else None
             self._logs[_key_of(log.topic_id, log.partition)] = Evidence(
                 manifest_epoch=log.leader_epoch,
                 leader_epoch=log.leader_epoch,
                 start_offset=log.log_start_offset,
                 end_offset=log.end_offset,
-                log_append_time=stamped,
+                log_append_time=has_append_time,
                 decisions=[
                     Decision(
                         producer_id=decision.producer_id,
@@ -174,8 +203,9 @@ class _Rebuild:
                 is_compacted=log.is_compacted,
             )
         self._with_start = set(self._logs)
-        # A topic that is not coordinated in the manifest and appears in the journal has been converted since.
-        # One in the trash keeps its logs too, and leaves its name to others.
+        # All restored topics may have logs: one that is not coordinated in the manifest and appears
+        # in the journal has been converted since. A topic in the trash keeps its logs too, but
+        # another topic may have its name.
         self._restored = frozenset([*ids, *trashed])
         self._ignored = (
             set(map(KafkaUuid.parse, restore.result.excluded_topic_ids)) - self._restored
@@ -187,39 +217,40 @@ class _Rebuild:
         lacking: Sequence[PlannedSegment],
         list_segments: ListSegments,
     ) -> LogShards:
-        """Collects what is known of each log.
+        """Reads the journal, the WAL files above the floor and the segments; returns the logs' shards.
 
-        The mirror is read first, since a running cluster stores a file before it mirrors its
-        batches.
+        The mirror is read before the WAL files are listed, because a running cluster stores a file
+        before it mirrors the file's batches.
         """
         self._progress("reading the journal", None)
-        stored = await self._journal.describe()
-        self._database = self._journal if stored.cluster_id == self._cluster_id else None
+        in_database = await self._journal.describe()
+        self._database = self._journal if in_database.cluster_id == self._cluster_id else None
+        # The version is 0 unless the restore has really run.
         may_write = bool(self._restore.result.version) and not self._restore.read_only
         generations, self._result.generation = await read_journal(
             self._mirror, self._database, self._spool, may_write=may_write
         )
-        shards = LogShards(generations, self._known)
+        shards = LogShards(generations, self._manifest_shards)
         self._decided_epoch = shards.lowest_floor
         async with aclosing(self._wal.stream()) as listing:
             await self._files.add(listing)
         self._mirrored_epoch = max(generation.wal_epoch for generation in generations.values())
-        self._floor = max(stored.wal_floor, self._files.newest_epoch, self._mirrored_epoch)
+        self._floor = max(in_database.wal_floor, self._files.newest_epoch, self._mirrored_epoch)
         for generation in generations.values():
             self._result.damage += generation.damage
-            self._take_bounds(generation)
+            self._apply_bounds(generation)
         recent = in_order_of_arrival(self._files.above(shards.lowest_floor))
         advance = self._progress("reading WAL files", len(recent))
         for start in range(0, len(recent), _AT_ONCE):
             await self._read_files(files := recent[start : start + _AT_ONCE], shards)
             advance(len(files))
-        self._take_hand_overs()
-        self._take_segments(segments)
-        self._take_lacking(lacking)
+        self._apply_hand_overs()
+        self._add_segments(segments)
+        self._add_lacking_segments(lacking)
         await self._name_topics()
         # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
         for name in sorted({self._name(key) for key in self._logs if self._sources(key).gaps()}):
-            self._take_segments(await list_segments(name))
+            self._add_segments(await list_segments(name))
         for shard in sorted(set(map(shards.shard_of, self._segments))):
             if shards.generation_of(shard).is_empty:
                 mirror = name_in_shard("the mirror", shard)
@@ -229,8 +260,13 @@ class _Rebuild:
         return shards
 
     async def write(self, shards: LogShards, *, keep_stale: bool) -> RebuiltJournal:
-        """Replays each log, and writes the result unless this is a dry run."""
+        """Replays each log, and writes the new generation unless this is a dry run.
+
+        The generation is sealed, so that no repeat can replace it, only if there was no damage and
+        no stale batch was left out.
+        """
         writer = None
+        # The version is 0 unless the restore has really run.
         if version := self._restore.result.version:
             writer = GenerationWriter(
                 self._metadata,
@@ -242,19 +278,19 @@ class _Rebuild:
         keys = sorted(self._logs, key=lambda key: (self._name(key), key))
         advance = self._progress("replaying the journal", len(keys))
         # The first shard comes last, because its last round seals the generation.
-        for shard, of_shard in groupby(
+        for shard, shard_keys in groupby(
             sorted(keys, key=shards.shard_of, reverse=True), shards.shard_of
         ):
             if writer is not None:
                 await writer.begin_shard(shard)
             generation = shards.generation_of(shard)
             stale = StaleBatches(self._spool, generation, self._files, self._wal)
-            while page := list(islice(of_shard, _AT_ONCE)):
+            while page := list(islice(shard_keys, _AT_ONCE)):
                 for key, (tiered, producers) in zip(
                     page, await in_parallel(map(self._read_tiered_state, page)), strict=True
                 ):
-                    by_key = self._logs[key].is_compacted and not keep_stale
-                    verdicts = await stale.judge(key, is_compacted=by_key)
+                    checks_for_stale = self._logs[key].is_compacted and not keep_stale
+                    verdicts = await stale.judge(key, is_compacted=checks_for_stale)
                     await self._replay(
                         key,
                         tiered,
@@ -274,7 +310,8 @@ class _Rebuild:
             )
         return self._result
 
-    def _take_bounds(self, generation: Generation) -> None:
+    def _apply_bounds(self, generation: Generation) -> None:
+        """Raises each log's bounds to those in a generation, and requeues its displaced batches."""
         for key, bounds in generation.bounds.items():
             if _topic_of(key) not in self._ignored:
                 self._raise_bounds(key, bounds)
@@ -290,8 +327,11 @@ class _Rebuild:
         log.released_offset = max(log.released_offset, bounds.released_offset)
 
     def _take_displaced(self, key: LogKey) -> None:
-        """Queues the batches whose offsets a database failover gave away, since they were
-        acknowledged. Their markers are dropped.
+        """Makes a log's displaced batches undecided again, so that the replay appends them.
+
+        An entry is displaced if a coordinator assigned its offsets again after a database failover.
+        Such batches were acknowledged, so they must be kept. Displaced markers are dropped, but the
+        offsets of aborts are remembered.
         """
         log = self._logs[key]
         for entry in self._spool.take_displaced(key):
@@ -310,6 +350,10 @@ class _Rebuild:
                 )
 
     async def _read_files(self, files: Sequence[WalFile], shards: LogShards) -> None:
+        """Reads WAL files, and adds their batches to the spool.
+
+        A section is skipped if its topic is ignored, or if the file is at or below its log's floor.
+        """
         read = partial(read_sections, self._storage, self._cluster_id, damage=self._result.damage)
         for file, sections in zip(files, await in_parallel(map(read, files)), strict=True):
             for section in sections:
@@ -324,29 +368,37 @@ class _Rebuild:
                 for batch in iter_batches(section.placeholders):
                     self._spool.add_batch(key, batch, file.created_ms)
 
-    def _take_hand_overs(self) -> None:
-        """Gives the topics that were converted since the manifest the bounds with which their logs
+    def _apply_hand_overs(self) -> None:
+        """Sets the initial bounds of the topics that became coordinated after the manifest.
+
+        A hand-over is the stored record of such a conversion. It has the bounds with which each log
         started in the journal.
         """
         self._result.damage += self._restore.damage
-        converted = set(map(_topic_of, self._logs.keys() - self._known.keys()))
+        converted = set(map(_topic_of, self._logs.keys() - self._manifest_shards.keys()))
         for where, log in latest_logs(self._restore.hand_overs).items():
             if where.topic_id in converted:
                 self._names.setdefault(where.topic_id, where.topic)
                 self._with_start.add(key := log_key(where.topic_id, where.partition))
                 self._raise_bounds(key, Bounds(log.leader_epoch, log.start_offset, log.end_offset))
 
-    def _take_segments(self, segments: Iterable[Segment]) -> None:
+    def _add_segments(self, segments: Iterable[Segment]) -> None:
+        """Adds the segments of the topics that are being rebuilt, and raises their leader epochs."""
         topic_ids = {str(_topic_of(key)) for key in self._logs}
         for (topic, id_text, partition), adjacent in groupby(segments, partition_key):
             if id_text in topic_ids:
                 self._names.setdefault(topic_id := KafkaUuid.parse(id_text), topic)
-                self._segments.extend(key := log_key(topic_id, partition), taken := list(adjacent))
-                epoch = max(max(segment.segment_leader_epochs) for segment in taken)
+                self._segments.extend(
+                    key := log_key(topic_id, partition), of_partition := list(adjacent)
+                )
+                epoch = max(max(segment.segment_leader_epochs) for segment in of_partition)
                 self._raise_bounds(key, Bounds(epoch))
 
-    def _take_lacking(self, lacking: Sequence[PlannedSegment]) -> None:
-        """Adds the segments that cannot be read. Their offsets were assigned, so they must not be used again."""
+    def _add_lacking_segments(self, lacking: Sequence[PlannedSegment]) -> None:
+        """Adds the segments that cannot be read, and raises their logs' bounds past them.
+
+        Their offsets were assigned, so they must not be used again.
+        """
         topic_ids = {str(_topic_of(key)) for key in self._logs}
         for segment in lacking:
             where = segment.metadata.segment_id.topic_id_partition
@@ -357,12 +409,13 @@ class _Rebuild:
                 self._raise_bounds(key, Bounds(epoch, released_offset=segment.offsets.stop))
 
     async def _name_topics(self) -> None:
-        """Finds the names of topics that are newer than the manifest.
+        """Finds the names of the topics that are newer than the manifest, in their WAL files' footers.
 
-        If several have one name, the last one written is kept.
+        If several topics have one name, only the one that was written last is kept. The new logs of
+        the others, and of topics whose name cannot be found, are dropped.
         """
-        new = [key for key in self._logs if key not in self._known]
-        for key in new:
+        new_logs = [key for key in self._logs if key not in self._manifest_shards]
+        for key in new_logs:
             if _topic_of(key) in self._names:
                 continue
             for file in self._files_of(key):
@@ -371,15 +424,18 @@ class _Rebuild:
                         self._names.setdefault(where.topic_id, where.topic)
                     break
         restored = self._restored
-        named = [key for key in new if _topic_of(key) in self._names]
-        named = [key for key in named if _topic_of(key) not in restored]
-        # An earlier attempt may have restored a successor.
-        contested = set(map(self._name, named))
-        named += [key for key in self._known if self._name(key) in contested]
-        latest = {self._name(key): _topic_of(key) for key in sorted(named, key=self._written_ms)}
-        kept = restored.union(latest.values())
-        for key in new:
-            if _topic_of(key) not in kept:
+        claimants = [key for key in new_logs if _topic_of(key) in self._names]
+        claimants = [key for key in claimants if _topic_of(key) not in restored]
+        # An earlier attempt may have restored a later topic of the same name, so known logs
+        # compete for the name too.
+        contested = set(map(self._name, claimants))
+        claimants += [key for key in self._manifest_shards if self._name(key) in contested]
+        latest_by_name = {
+            self._name(key): _topic_of(key) for key in sorted(claimants, key=self._written_ms)
+        }
+        kept_topic_ids = restored.union(latest_by_name.values())
+        for key in new_logs:
+            if _topic_of(key) not in kept_topic_ids:
                 if _topic_of(key) not in self._names and any(self._spool.entries(key)):
                     self._note_damage(key, "no WAL file or segment is left to name its topic")
                 del self._logs[key]
@@ -408,6 +464,11 @@ class _Rebuild:
         )
 
     async def _read_tiered_state(self, key: LogKey) -> tuple[TieredPart, ProducerState]:
+        """Returns a log's tiered part, and the state of its producers at the end of that part.
+
+        Gaps in the mirror are first filled from the database. If the journal can recover more
+        records by taking over at a gap between segments, the tiered part ends at that gap.
+        """
         log = self._sources(key)
         if self._database is not None and (gaps := log.gaps()):
             await self._fill(self._database, key, gaps)
@@ -417,10 +478,10 @@ class _Rebuild:
         except (CorruptDataError, RemoteResourceNotFoundError) as error:
             damage = f"its producers are unknown: {error.message}"
         stand_ins = None if self._restore.read_only else self._stand_ins()
-        if earlier := await take_over(
+        if ending_at_gap := await take_over(
             self._storage, self._wal, log, tiered, producers, stand_ins=stand_ins
         ):
-            return earlier
+            return ending_at_gap
         if damage:
             self._note_damage(key, damage)
         return tiered, producers
@@ -430,9 +491,11 @@ class _Rebuild:
         return StandIns(self._storage, self._wal, self._files, epoch=epoch, is_dry=is_dry)
 
     async def _fill(self, database: JournalStore, key: LogKey, gaps: Sequence[range]) -> None:
-        """Fills gaps from the database's journal chunks. Even those of an old backup are valid.
+        """Fills a log's gaps with entries from the journal chunks (runs of entries) in the database.
 
-        But a chunk that is newer than the mirror is from an earlier attempt, which may have chosen offsets itself.
+        Even the chunks of an old backup are valid. But a chunk that is newer than the mirror comes
+        from an earlier attempt at the rebuild, which may have chosen offsets itself, so its entries
+        are reviewed before they are added.
         """
         attempted: list[bytes] = []
         for gap in gaps:
@@ -466,10 +529,15 @@ class _Rebuild:
         *,
         lacks_rounds: bool,
     ) -> None:
+        """Replays one log, passes it to the writer if there is one, and adds it to the result.
+
+        `verdicts` says what to do with overtaken batches, and `lacks_rounds` that the shard's
+        mirror is damaged.
+        """
         sources = self._sources(key)
         log, entries = sources.replay(tiered, producers, verdicts)
         if writer is None:
-            deque(entries, maxlen=0)
+            deque(entries, maxlen=0)  # The replay runs only as its entries are consumed.
         else:
             await writer.add_entries(key, tiered.released_offset, entries)
             snapshot = log.producers.to_snapshot() if len(log.producers) else b""

@@ -1,4 +1,12 @@
-"""Works out one partition's log, without I/O."""
+"""Replays one coordinated partition's log for a rebuild of the journal, without I/O.
+
+A log has a tiered part, which is in segments, followed by the journal's entries. An entry is an
+encoded batch or transaction marker; its first byte is its `Kind`. A batch's entry is a placeholder
+that points into a WAL file. The mirror is the journal's copy in the bucket, and may lack recent
+entries or have gaps. An undecided batch is in a WAL file, but has no entry. The manifest is the
+cluster manifest, from which group offsets were restored. A notice is another shard's record of a
+marker that this log was to get. The rules J7 and J10 are in docs/internals/coordinator.md.
+"""
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -31,7 +39,8 @@ from aquifer_admin.recovery.journal.spool import Undecided
 from aquifer_admin.recovery.journal.stale import Verdict
 from aquifer_admin.recovery.journal.tiered import TieredPart
 
-# Brokers lead one gap above the epoch that a rebuild has recorded, and the next rebuild may find no trace of that.
+# Brokers lead at `EPOCH_GAP` above the leader epoch that a rebuild has recorded, and the next
+# rebuild may find no trace of that epoch.
 _EPOCH_STEP: Final = 2 * EPOCH_GAP
 
 
@@ -107,14 +116,20 @@ class LogReplay:
         self._evidence = evidence
         self._tiered = tiered
         self._files = files
+        # The first offset in each missing WAL file.
         self._missing_files: dict[WalFileId, int] = {}
         self._leader_epoch = evidence.leader_epoch
+        # Whether the last batch has the timestamp type `LogAppendTime`.
         self._has_append_time = False
+        # The end offset and leader epoch of the last entry. `end_offset` also counts a final gap.
         self._last_end, self._last_epoch = tiered.end_offset, max(tiered.released_epoch, 0)
+        # The producers whose open transaction may have an abort marker in a gap.
         self._maybe_aborted: set[int] = set()
+        # The undecided batches that belong in gaps, split into live and deleted ones.
         self._placement = Placement()
-        self._settled: set[bytes] = set()
-        # The producers reflect every marker from this offset on.
+        # The undecided batches that were put into a gap or found to be deleted.
+        self._handled_placeholders: set[bytes] = set()
+        # `producers` reflects every marker from this offset on.
         self._known_from = 0 if len(producers) else tiered.end_offset
 
     @property
@@ -133,27 +148,34 @@ class LogReplay:
     def mirrored(
         self, entries: Iterable[bytes], placement: Placement | None = None
     ) -> Iterator[bytes]:
-        """Replays the mirrored entries after the tiered part, in order.
+        """Replays the mirrored entries after the tiered part, and yields those that the journal needs.
 
-        They keep their offsets, also after a gap, which `placement` may fill.
+        The entries keep their offsets, also after a gap. `placement` has the undecided batches that
+        may fill gaps, whose new entries are yielded too.
         """
-        start = self._tiered.start_offset
+        log_start = self._tiered.start_offset
         self._placement = placement or Placement()
-        self._settled.update(each.stored.placeholder for each in self._placement.deleted)
+        self._handled_placeholders.update(
+            each.stored.placeholder for each in self._placement.deleted
+        )
         self.left_out += len(self._placement.deleted)
-        for stored in entries:
-            batch = batch_of(stored)
+        for mirrored_entry in entries:
+            batch = batch_of(mirrored_entry)
             if batch.base_offset < self.end_offset:
                 continue  # The entry contradicts a segment. The rest of its offsets are a gap.
             yield from self._skip_to(batch.base_offset)
             if batch.base_offset == self._evidence.uncertain_from:
                 self._note_reordering(batch.base_offset)
-            entry = self._safe_marker(stored) if stored[0] == Kind.MARKER else stored
+            entry = (
+                self._safe_marker(mirrored_entry)
+                if mirrored_entry[0] == Kind.MARKER
+                else mirrored_entry
+            )
             self._append(entry)
             if self.end_offset > self._tiered.released_offset:
                 self._check(entry, batch)
                 yield entry
-        yield from self._skip_to(max(start, self._evidence.end_offset))
+        yield from self._skip_to(max(log_start, self._evidence.end_offset))
 
     def unmirrored(
         self,
@@ -162,13 +184,17 @@ class LogReplay:
         verdicts: Mapping[Coordinates, Verdict] | None = None,
         notices: Iterable[Notice] = (),
     ) -> Iterator[bytes]:
-        """Appends the batches that the mirror lacks, in a new leader epoch, so that consumers that
-        have read beyond the mirror notice.
+        """Appends the undecided batches after the mirrored entries, and yields the new entries.
 
-        No marker follows a transactional batch: the outcome of its transaction is unknown. If the
-        mirror is known to lack entries of this log, any of the batches may have been acknowledged,
-        so only superseded ones are left out.
+        It first ends the open transactions whose outcome is known. The new entries get a new leader
+        epoch, so that consumers that have read beyond the mirror notice the change.
+
+        No marker follows an appended transactional batch, because the outcome of its transaction is
+        unknown. `verdicts` marks the batches that would undo later writes. If the mirror has a gap
+        in this log, any of them may have been acknowledged, so only fully superseded ones are left
+        out.
         """
+        # The mirror is whole if no gap reaches beyond the tiered part.
         is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
         self._leader_epoch += _EPOCH_STEP
         mirrored_end, epoch = self.end_offset, self._leader_epoch
@@ -179,15 +205,17 @@ class LogReplay:
             if (committed := self._outcome(producer)) is not None:
                 yield self._end(producer, epoch, now_ms, commit=committed)
         for stored in batches:
-            if stored.placeholder in self._settled or not self._is_admitted(
+            if stored.placeholder in self._handled_placeholders or not self._is_admitted(
                 stored, is_whole=is_whole
             ):
                 continue
-            where = coordinates_of(RecordBatch(stored.placeholder))
-            verdict = verdicts.get(where) if verdicts else None
-            is_spare = verdict is Verdict.SUPERSEDED or (verdict is Verdict.LEAVE_OUT and is_whole)
-            if is_spare and not stored.was_accepted:
-                self.stale.append(where.file)
+            coordinates = coordinates_of(RecordBatch(stored.placeholder))
+            verdict = verdicts.get(coordinates) if verdicts else None
+            can_leave_out = verdict is Verdict.SUPERSEDED or (
+                verdict is Verdict.LEAVE_OUT and is_whole
+            )
+            if can_leave_out and not stored.was_accepted:
+                self.stale.append(coordinates.file)
                 continue
             self._note_reordering(mirrored_end)
             first = self.end_offset
@@ -228,11 +256,14 @@ class LogReplay:
         return list(filter(None, map(self.producers.get, ids)))
 
     def _outcome(self, producer: ProducerEntry) -> bool | None:
-        """Whether a transaction that is open at the mirror's end committed; None if neither the
-        last segment nor the manifest says so.
+        """Returns whether a transaction that is open at the mirror's end committed; None if unknown.
+
+        The answer comes from the manifest's decisions, or else from the producer state of the last
+        segment. A matching decision also updates the producer's coordinator epoch.
         """
         if producer.producer_id in self._maybe_aborted:
             return None
+        # A decision applies only if the replay would have seen its marker, had there been one.
         if self._known_from <= self._evidence.decided_from:
             for decision in self._evidence.decisions:
                 if decision.producer_id == producer.producer_id and decision.decides(
@@ -243,23 +274,24 @@ class LogReplay:
         return producer.txn_committed
 
     def _noticed_markers(self, notices: Iterable[Notice], now_ms: int) -> Iterator[bytes]:
-        """Ends the transactions that are open at the mirror's end, if another shard has their
-        markers' notices (rule J10).
+        """Appends and yields the markers that notices supply for transactions that are still open.
+
+        A notice counts only if it certainly belongs to the open transaction (rule J10).
         """
         mirrored_end = self.end_offset
         for notice in notices:
             producer = self.producers.peek(notice.producer_id)
-            if producer is None or (first := producer.txn_first_offset) is None:
+            if producer is None or (txn_start := producer.txn_first_offset) is None:
                 continue
             aborts = self._evidence.displaced_aborts.get(producer.producer_id, ())
             if (
-                first < notice.end_offset <= mirrored_end
-                # The checks of a marker, which refuse that of a former coordinator.
+                txn_start < notice.end_offset <= mirrored_end
+                # A marker gets the same epoch checks, which refuse a former coordinator.
                 and notice.batch_epoch <= producer.epoch <= notice.producer_epoch
                 and notice.coordinator_epoch >= producer.coordinator_epoch
-                # A gap may hide its marker, and the notice may be of the next transaction.
+                # If a gap hides the transaction's marker, the notice may be of the next one.
                 and producer.producer_id not in self._maybe_aborted
-                and not (notice.commit and any(first < offset for offset in aborts))
+                and not (notice.commit and any(txn_start < offset for offset in aborts))
             ):
                 identity = notice.producer_id, notice.producer_epoch, notice.coordinator_epoch
                 marker = Marker(
@@ -271,6 +303,7 @@ class LogReplay:
     def _end(
         self, producer: ProducerEntry, leader_epoch: int, time_ms: int, *, commit: bool
     ) -> bytes:
+        """Appends a marker that ends the producer's open transaction, and returns its entry."""
         epochs = producer.epoch, max(producer.coordinator_epoch, 0)
         self._append(
             entry := Marker(
@@ -280,19 +313,22 @@ class LogReplay:
         return entry
 
     def _skip_to(self, offset: int) -> Iterator[bytes]:
-        """Records a gap up to the offset, and writes the known outcomes into it.
+        """Advances the log to `offset` across offsets that have no entries; yields what fills them.
 
-        The gap may hide the abort of any other open transaction.
+        Undecided batches that belong there are placed first, and the remaining offsets are recorded
+        as a gap. Open transactions with a known outcome get their markers in the gap. Any other
+        open transaction is noted as possibly aborted, because the gap may hide its marker.
         """
-        start = self._tiered.start_offset
+        log_start = self._tiered.start_offset
         if offset <= self.end_offset:
             return
-        if self.end_offset < start:
+        if self.end_offset < log_start:
+            # The replay skips deleted offsets, so the producer state from before them is outdated.
             self.producers = ProducerState()
-        if offset > start:
-            self.end_offset = max(self.end_offset, start - self._placement.overhang)
+        if offset > log_start:
+            self.end_offset = max(self.end_offset, log_start - self._placement.overhang)
             yield from self._fill(offset)
-        if gap := range(max(self.end_offset, start), offset):
+        if gap := range(max(self.end_offset, log_start), offset):
             self.gaps.append(gap)
         for producer in self._open_producers():
             if (
@@ -306,22 +342,25 @@ class LogReplay:
         self.end_offset = self._known_from = offset
 
     def _fill(self, end_offset: int) -> Iterator[bytes]:
-        """Places the batches that can have been in a gap.
+        """Places the undecided batches that can have been in the gap before `end_offset`.
 
-        The order among producers is unknown, so groups go back to its start.
+        Yields their entries. The original order among producers is unknown, so consumer groups are
+        rewound to the start of the gap.
         """
-        waiting = set()
-        for each in self._placement.live:
-            batch, first = each.batch, self.end_offset
-            can_be_here = each.start_offset <= first and end_offset <= each.end_offset
-            if not (can_be_here and self._is_new(batch)) or batch.producer_id in waiting:
+        blocked_producers = set()
+        for candidate in self._placement.live:
+            batch, first = candidate.batch, self.end_offset
+            can_be_here = candidate.start_offset <= first and end_offset <= candidate.end_offset
+            if not (can_be_here and self._is_new(batch)) or batch.producer_id in blocked_producers:
                 continue
-            if first + each.size > end_offset:
-                waiting.add(batch.producer_id)  # Its later batches must not pass this one.
+            if first + candidate.size > end_offset:
+                blocked_producers.add(
+                    batch.producer_id
+                )  # Its later batches must not pass this one.
             else:
                 self._note_reordering(first)
-                self._settled.add(each.stored.placeholder)
-                self._append(entry := self._placed(each.stored, self._last_epoch))
+                self._handled_placeholders.add(candidate.stored.placeholder)
+                self._append(entry := self._placed(candidate.stored, self._last_epoch))
                 self._check(entry, batch_of(entry))
                 yield entry
 
@@ -333,34 +372,42 @@ class LogReplay:
         return follows(batch.base_sequence, known.last_sequence)
 
     def _safe_marker(self, entry: bytes) -> bytes:
-        """Returns a marker, with a commit turned into an abort if it would also commit records
-        whose own marker is lost.
+        """Returns a marker's entry, with a commit turned into an abort if the commit is unsafe.
+
+        It is unsafe if an earlier abort marker of the producer may be lost, because the commit
+        would then include the aborted records.
         """
         marker = Marker.decode(entry)
         producer = self.producers.peek(marker.producer_id)
-        first = None if producer is None else producer.txn_first_offset
+        txn_start = None if producer is None else producer.txn_first_offset
         aborts = self._evidence.displaced_aborts.get(marker.producer_id, [])
         maybe_aborted = marker.producer_id in self._maybe_aborted or (
-            first is not None and any(first < offset <= marker.offset for offset in aborts)
+            txn_start is not None and any(txn_start < offset <= marker.offset for offset in aborts)
         )
         self._maybe_aborted.discard(marker.producer_id)
         if not (marker.commit and maybe_aborted):
             return entry
         self.damage.append(
-            f"the transaction of producer {marker.producer_id} at offsets {first}-{marker.offset}"
+            f"the transaction of producer {marker.producer_id} at offsets {txn_start}-{marker.offset}"
             " is aborted, because a part of it may have been"
         )
         return marker._replace(commit=False).encode()
 
     def _is_admitted(self, stored: Undecided, *, is_whole: bool) -> bool:
+        """Whether an undecided batch passes the producer checks. If not, it is counted as left out.
+
+        Duplicates and fenced batches fail. `is_whole` says that the mirror has no gap in this log;
+        otherwise a non-transactional batch may skip sequence numbers.
+        """
         batch = RecordBatch(stored.placeholder)
         try:
             is_admitted = self.producers.check(batch, AppendOrigin.CLIENT) is None
         except InvalidTxnStateError:
-            # The marker between two transactions was not mirrored. They hang as one.
+            # The marker between two transactions was not mirrored, so both stay open as one.
             is_admitted = batch.is_transactional
         except ProducerError as error:
-            # The batches before it may have been in a gap. So may a transaction's marker.
+            # The producer's earlier batches may have been in a gap. So may a marker, which is why
+            # a transactional batch is not admitted.
             is_admitted = (
                 isinstance(error, OutOfOrderSequenceError)
                 and not (is_whole or batch.is_transactional)
@@ -381,6 +428,7 @@ class LogReplay:
         return placed_entry(stored.placeholder, self.end_offset, leader_epoch, time_ms)
 
     def _append(self, entry: bytes) -> None:
+        """Applies an entry to the producer state, the end offset and the leader epoch."""
         batch = batch_of(entry)
         marker = Marker.decode(entry).record if entry[0] == Kind.MARKER else None
         self.producers.apply(batch, AppendedBatch.of(batch), marker)
@@ -392,16 +440,20 @@ class LogReplay:
             self._has_append_time = batch.timestamp_type is TimestampType.LOG_APPEND_TIME
 
     def _check(self, entry: bytes, batch: RecordBatch) -> None:
+        """Updates the rewind offset, the timestamps and the unreadable offsets for an appended entry."""
         # An earlier rebuild may have assigned this batch's offsets.
-        is_newer = batch.partition_leader_epoch >= self._evidence.manifest_epoch + EPOCH_GAP
-        if is_newer and self.rewind_offset is None:
+        may_follow_rebuild = (
+            batch.partition_leader_epoch >= self._evidence.manifest_epoch + EPOCH_GAP
+        )
+        if may_follow_rebuild and self.rewind_offset is None:
             self.rewind_offset = batch.base_offset
         if entry[0] != Kind.BATCH:
             return
         accepted = self._evidence.accepted
         if (file := coordinates_of(batch).file) in self._files:
             self.newest_ms = max(self.newest_ms, batch.max_timestamp_ms)
-            if not (self.unreadable or (self.gaps and without(self.gaps, accepted))):
+            has_loss = self.unreadable or (self.gaps and without(self.gaps, accepted))
+            if not has_loss:
                 self.unbroken_ms = self.newest_ms
         elif not any(batch.last_offset in gap for gap in accepted):
             self._missing_files.setdefault(file, batch.base_offset)

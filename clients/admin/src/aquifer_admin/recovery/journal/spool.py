@@ -1,9 +1,10 @@
 """Sorts the journal by partition, in a temporary SQLite database because it can exceed memory.
 
 An entry is one encoded record of the journal; its first byte is its `Kind`. Batch and marker
-entries have offsets. An outcome records how a commit ended for a batch without giving it offsets,
-and a notice records a marker of another shard's log. A term numbers the coordinators that have
-owned the journal. Coordinates locate a batch in a WAL file, and the column `stored` holds them.
+entries have offsets. An outcome records that a batch got no offset, because it was refused or a
+duplicate. A notice is another shard's record of a marker that a log is to get. A term numbers the
+coordinators that have owned the journal. Coordinates locate a batch in a WAL file, and the column
+`stored` holds them.
 """
 
 import sqlite3

@@ -96,8 +96,8 @@ class GenerationWriter:
     ) -> None:
         """Adds a log's bounds, gaps and producer snapshot. Call it after adding the log's entries.
 
-        The snapshot is sent in pieces, and an empty one as a single piece. `rewind_offset` is the
-        offset from which restored group offsets may be invalid.
+        The snapshot is sent in pieces, and an empty one as a single piece. Consumer groups that are
+        beyond `rewind_offset` return to it, because later records may have moved.
         """
         for position in range(0, len(log.producers) or 1, _PART_BYTES):
             piece = log._replace(producers=log.producers[position : position + _PART_BYTES])
