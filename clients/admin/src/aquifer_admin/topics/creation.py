@@ -26,7 +26,11 @@ async def create_topic(
     validate_only: bool,
     kind: Kind | None = None,
 ) -> Creation:
-    """Creates a topic. Not idempotent."""
+    """Creates a topic, and returns the result with any notices about its disk usage.
+
+    It is not idempotent. `topic_id` requests a specific id. `kind` is the kind that the user asked
+    for, and serves only to refuse one that needs disks if every broker is stateless.
+    """
     metadata = session.metadata
     snapshot = await metadata.snapshot()
     if kind not in (None, Kind.COORDINATED) and are_all_stateless(snapshot.brokers):

@@ -12,9 +12,10 @@ from aquifer_admin.services.metadata import Metadata, Snapshot
 async def read_disk_notices(
     metadata: Metadata, name: str, configs: Mapping[str, str], snapshot: Snapshot | None = None
 ) -> tuple[str, ...]:
-    """Returns one line if the topic is tiered and the brokers will keep all of it.
+    """Returns a notice if a topic is tiered, but the brokers will keep all of it on their disks.
 
-    It follows a change that has succeeded, so a failed lookup is a line too.
+    The caller has already changed the topic, so a failed lookup is returned as a notice too, and is
+    not raised.
     """
     if is_true(configs, DISKLESS_ENABLE) or not is_true(configs, REMOTE_STORAGE_ENABLE):
         return ()

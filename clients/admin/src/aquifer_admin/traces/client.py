@@ -46,9 +46,10 @@ class TraceQueries:
         failed_only: bool = False,
         limit: int = 50,
     ) -> list[TraceSummary]:
-        """The newest traces, newest first, and at most `protocol.MAX_RESULTS`.
+        """Returns the newest matching traces, newest first, and at most `protocol.MAX_RESULTS`.
 
-        If more match than `limit`, the activities share the list, so that produces do not hide copies and cold fetches.
+        If more than `limit` match, the kinds of activity share the list, so that the many produce
+        traces do not hide copies and cold fetches.
         """
         search = Search(topic=topic, activity=activity, failed_only=failed_only, limit=limit)
         return await self._ask(protocol.RECENT, search)
@@ -63,6 +64,10 @@ class TraceQueries:
         return await self._ask(protocol.RELATED, trace_id)
 
     async def _ask[Req, Res](self, query: Query[Req, Res], request: Req) -> Res:
+        """Sends one query without retries, and returns its response.
+
+        The request begins with a digest that proves that the caller has a token, if it has one.
+        """
         method = self._channel.unary_unary(
             f"/{protocol.SERVICE}/{query.name}",
             request_serializer=query.request.dump_json,

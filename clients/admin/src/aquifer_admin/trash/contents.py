@@ -1,4 +1,14 @@
-"""Reads what the trash holds: deleted topics, deleted segments, and the deleted records that are still in place."""
+"""Reads what the trash holds. Deleted data stays in the trash for a grace period.
+
+The trash has three kinds of data:
+
+- Deleted topics. They are hidden from clients, but brokers still host them.
+- Deleted segments, which were moved to the store's trash.
+- Deleted records that are still in place: below the log start, but in their topic's own segments or
+  awaiting tiering.
+
+A partition's `Starts` are its log start and its kept start, below which records are erased.
+"""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -112,7 +122,7 @@ class Trash:
 
 
 def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
-    """Returns a sentence that says how long deletions can be undone."""
+    """Returns sentences that say which deletions can be undone, and for how long."""
     if state.grace_ms and state.lacks_storage:
         return (
             f"Deleted topics stay in the trash for {as_duration(state.grace_ms)}. Deleted segments do not,"
@@ -138,9 +148,10 @@ async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[Delete
 
 
 async def read_trash(session: Session, name: str = "") -> Trash:
-    """Returns the trash of the topics with a name, or of all.
+    """Returns what the trash holds of the topics with a name, or of all topics.
 
-    The store's trash is read last, because records move there. One that moves meanwhile is never missed.
+    The store's trash is listed after the records in place, because records move there. A record
+    that moves meanwhile is therefore never missed.
     """
     state = await session.metadata.describe_trash()
     topics = await read_deleted_topics(session.metadata, name)
@@ -148,28 +159,44 @@ async def read_trash(session: Session, name: str = "") -> Trash:
     starts = await read_starts(session, snapshot, name)
     pages = await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name)
     topics = await _with_logs(session, snapshot, topics)
-    own = cluster_digest(state.cluster_id)
-    kept = {(str(each.where.topic_id), each.where.partition): each for each in starts}
-    segments = [_segments(entry, own, kept) for page in pages for entry in page.entries]
-    moved = {
+    own_digest = cluster_digest(state.cluster_id)
+    starts_by_partition = {
+        (str(each.where.topic_id), each.where.partition): each for each in starts
+    }
+    segments = [
+        _segments(entry, own_digest, starts_by_partition)
+        for page in pages
+        for entry in page.entries
+    ]
+    moved_to_store = {
         (row.topic_id, row.partition): row
         for row in segments
         if row.is_own and row.reason == TrashReason.BELOW_LOG_START
     }
-    in_place = (_in_place(e, moved.get((str(e.where.topic_id), e.where.partition))) for e in starts)
+    in_place = (
+        _in_place(e, moved_to_store.get((str(e.where.topic_id), e.where.partition))) for e in starts
+    )
     segments += (row for row in in_place if row.offsets)
     segments.sort(key=lambda row: (row.topic, row.topic_id, row.partition, row.start_offset))
     if not name:
-        # Their disks can have deleted records too, which must not outlast an erasure and be tiered later.
+        # A topic whose tiering was disabled can have deleted records on its disks too. Those must
+        # not outlast an erasure and be tiered later, so the topic's starts are included.
         switched_off = {row.topic for row in segments if row.reason == TrashReason.TIERING_DISABLED}
         for topic in sorted(switched_off):
-            named = await read_starts(session, snapshot, topic)
-            starts += (e for e in named if (str(e.where.topic_id), e.where.partition) not in kept)
+            topic_starts = await read_starts(session, snapshot, topic)
+            starts += (
+                e
+                for e in topic_starts
+                if (str(e.where.topic_id), e.where.partition) not in starts_by_partition
+            )
     return Trash(state=state, topics=topics, segments=segments, starts=starts)
 
 
 async def hint_for(session: Session, name: str) -> str | None:
-    """Returns a clause about the latest deleted topic of a name, or about its segments, if the trash has any."""
+    """Returns a clause that says how to restore a missing topic, or None if the trash lacks it.
+
+    It describes the latest deleted topic of that name, or else the segments that the trash has.
+    """
     for topic in await read_deleted_topics(session.metadata, name):
         return (
             f"topic {name!r} with id {topic.topic_id} and {counted(topic.partitions, 'partition')} was deleted at"
@@ -202,22 +229,25 @@ def nothing_in_trash(name: str, topic_id: str | None) -> RemoteResourceNotFoundE
 async def _with_logs(
     session: Session, snapshot: Snapshot, topics: Sequence[DeletedTopic]
 ) -> list[DeletedTopic]:
-    """Adds what the leaders of hidden topics know.
+    """Returns the deleted topics with offset counts and untiered bytes from their leaders.
 
-    The metadata service has only the offsets of the last audit or checkpoint.
+    The metadata service has only the offsets of the last audit or checkpoint. Its count serves as a
+    minimum if some leaders do not answer.
     """
-    hidden = {each.topic_id: snapshot.hosted(KafkaUuid.parse(each.topic_id)) for each in topics}
-    partitions = (where for info in hidden.values() if info for where in partitions_of(info))
+    hosted_by_id = {
+        each.topic_id: snapshot.hosted(KafkaUuid.parse(each.topic_id)) for each in topics
+    }
+    partitions = (where for info in hosted_by_id.values() if info for where in partitions_of(info))
     logs = await describe_leaders(session, snapshot, partitions)
 
     def completed(topic: DeletedTopic) -> DeletedTopic:
-        if (info := hidden[topic.topic_id]) is None:
+        if (info := hosted_by_id[topic.topic_id]) is None:
             return topic
-        own = [logs[where] for where in partitions_of(info) if where in logs]
-        offsets = sum(log.log_end_offset - log.log_start_offset for log in own)
-        if len(own) < len(info.partitions):
+        answered = [logs[where] for where in partitions_of(info) if where in logs]
+        offsets = sum(log.log_end_offset - log.log_start_offset for log in answered)
+        if len(answered) < len(info.partitions):
             offsets = max(offsets, topic.offsets - topic.missing_offsets)
-        untiered_bytes = sum(log.local_only_bytes for log in own)
+        untiered_bytes = sum(log.local_only_bytes for log in answered)
         if diskless_mode(info.configs):
             return replace(topic, offsets=offsets, wal_bytes=untiered_bytes)
         return replace(topic, offsets=offsets, disk_bytes=untiered_bytes)
@@ -226,17 +256,18 @@ async def _with_logs(
 
 
 def _in_place(starts: Starts, moved: DeletedSegments | None) -> DeletedSegments:
-    """Leaves out the records that have `moved` to the store's trash.
+    """Returns the row for a partition's deleted records that are still in place.
 
-    A database from a backup still lists their segments.
+    Records that have already `moved` to the store's trash are left out; a database from a backup
+    still lists their segments. The bytes are estimated in proportion to the offsets.
     """
     recorded, offsets = starts.recorded, starts.offsets
     stored_bytes = recorded.size_bytes
     if (log := starts.log) and starts.untiered:
-        held = log.log_end_offset - log.kept_start_offset
-        stored_bytes += log.local_only_bytes * len(starts.untiered) // held
-    if moved and offsets and offsets.start in (there := moved.unbroken_range):
-        offsets = range(there.stop, offsets.stop)
+        offsets_in_log = log.log_end_offset - log.kept_start_offset
+        stored_bytes += log.local_only_bytes * len(starts.untiered) // offsets_in_log
+    if moved and offsets and offsets.start in (moved_offsets := moved.unbroken_range):
+        offsets = range(moved_offsets.stop, offsets.stop)
         stored_bytes = stored_bytes * len(offsets) // len(starts.offsets)
     return _converted(
         DeletedSegments,
@@ -254,10 +285,17 @@ def _in_place(starts: Starts, moved: DeletedSegments | None) -> DeletedSegments:
 def _segments(
     found: TrashedSegments, own_digest: str, known: Mapping[tuple[str, int], Starts]
 ) -> DeletedSegments:
-    """Leaves out the records in these segments that were restored, erased or finally deleted before."""
+    """Returns the row for a partition's segments in the store's trash.
+
+    Records in them that were restored, erased or finally deleted before are not counted. `known`
+    has the partitions' starts, and `own_digest` identifies this cluster.
+    """
     start, end, offsets = found.start_offset, found.end_offset + 1, found.offsets
     if starts := known.get((found.partition.topic_id, found.partition.partition)):
-        start = kept if start < (kept := starts.recorded.kept_start_offset) < end else start
+        start = (
+            kept_start if start < (kept_start := starts.recorded.kept_start_offset) < end else start
+        )
+        # This subtracts the offsets in the segments' span that are past their grace period.
         offsets = max(0, offsets - (end - found.start_offset) + starts.count(range(start, end)))
     is_own = found.cluster_digest == own_digest
     return _converted(DeletedSegments, found, is_own=is_own, offsets=offsets, start_offset=start)
@@ -272,6 +310,7 @@ def _converted[T: (DeletedTopic, DeletedSegments)](kind: type[T], message: Any, 
 
 
 def _total(rows: Sequence[DeletedSegments]) -> DeletedSegments:
+    """Merges the rows of several partitions into one. Its deadline is the earliest of theirs."""
     return replace(
         rows[0],
         partition=None,

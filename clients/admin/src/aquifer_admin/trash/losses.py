@@ -66,7 +66,11 @@ class LogOutline(NamedTuple):
         return self.spans[-1].end_offset if self.spans else self.start_offset
 
     def start_under(self, limit: Limit, now_ms: int) -> int:
-        """Returns the log start once retention has applied a limit."""
+        """Returns the log start offset after retention has applied a limit of size and age.
+
+        Segments are deleted from the oldest on, until one is neither too old nor surplus to the
+        size.
+        """
         start = self.start_offset
         surplus = sum(span.size_bytes for span in self.spans) - limit.size_bytes
         for span in self.spans:
@@ -102,28 +106,30 @@ class Loss:
 
     @property
     def text(self) -> str | None:
-        """Whole sentences for the operator; None if nothing is lost."""
+        """The loss in whole sentences for the operator; None if nothing is lost."""
         texts = []
         if self.records:
             share = "all" if self.records == self.total_records else f"{self.records:,} of the"
             total = counted(self.total_records, "record")
             texts.append(f"This deletes {share} {total} of {self.topic} now.")
-            whole = f"`aquifer trash restore {shell_arguments(self.topic)}`"
-            command = whole if self.is_whole_topic else restore_command(self.topic)
-            kept = f"{command} can bring {{}} back for {as_duration(self.grace_ms)}"
+            restore_topic_command = f"`aquifer trash restore {shell_arguments(self.topic)}`"
+            command = restore_topic_command if self.is_whole_topic else restore_command(self.topic)
+            restorable_template = f"{command} can bring {{}} back for {as_duration(self.grace_ms)}"
             if self.final_records == self.records:
                 texts.append("That cannot be undone.")
             elif self.final_records:
-                some = kept.format(f"{self.records - self.final_records:,} of them")
-                texts.append(f"{some}; the others are not tiered, and are lost for good.")
+                restorable = restorable_template.format(
+                    f"{self.records - self.final_records:,} of them"
+                )
+                texts.append(f"{restorable}; the others are not tiered, and are lost for good.")
             else:
-                texts.append(f"{kept.format('them')}.")
+                texts.append(f"{restorable_template.format('them')}.")
             texts += (
                 (
-                    f"But broker {number} has a disk that is nearly full, and may erase its copy "
+                    f"But broker {broker_id} has a disk that is nearly full, and may erase its copy "
                     "of untiered records at once."
                 )
-                for number in self.crowded_brokers
+                for broker_id in self.crowded_brokers
             )
         if self.compactable_records:
             texts.append(
@@ -139,9 +145,9 @@ class Loss:
 
 
 async def change_text(session: Session, name: str, changes: Sequence[ConfigChange]) -> str | None:
-    """Returns what a change of configs deletes at once; None if nothing.
+    """Returns a warning about the records that a change of configs deletes at once, or None.
 
-    A change that will be refused deletes nothing.
+    A change that the metadata service will refuse deletes nothing.
     """
     snapshot = await session.metadata.snapshot()
     topic = next((topic for topic in snapshot.topics if topic.name == name), None)
@@ -155,7 +161,7 @@ async def change_text(session: Session, name: str, changes: Sequence[ConfigChang
     except InvalidRequestError, PreconditionError:
         return None
     if is_coordinated(topic.configs):
-        # It may declare other values, to no effect.
+        # A coordinated topic may declare other values for these configs, but they have no effect.
         configs |= {key: str(value).lower() for key, value in DISKLESS_VALUES.items()}
     loss = await _loss_by_change(session, snapshot, topic, {**implied_of(topic.configs), **configs})
     texts = [loss.text if loss else None]
@@ -177,43 +183,50 @@ async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
 async def _loss_by_change(
     session: Session, snapshot: Snapshot, topic: TopicInfo, configs: Mapping[str, str]
 ) -> Loss | None:
-    """Returns what a topic loses if it gets these configs; None, without asking a broker, if they
-    keep at least as much.
+    """Returns what a topic loses if it gets these configs.
+
+    Records are lost through tighter retention, the end of tiering, or the start of compaction. If
+    none of those applies, returns None without asking a broker.
     """
     defaults = await read_topic_defaults(session.metadata, snapshot)
     before, after = retention_of(topic.configs, defaults), retention_of(configs, defaults)
-    old, new = (Limit() if each[EXPIRATION_PAUSED] else each.total for each in (before, after))
+    old_limit, new_limit = (
+        Limit() if retention[EXPIRATION_PAUSED] else retention.total
+        for retention in (before, after)
+    )
     leaves_tiering = before[REMOTE_STORAGE_ENABLE] and not after[REMOTE_STORAGE_ENABLE]
     starts_compaction = after.is_compacted and not before.is_compacted
-    is_tighter = new.age_ms < old.age_ms or new.size_bytes < old.size_bytes
+    is_tighter = new_limit.age_ms < old_limit.age_ms or new_limit.size_bytes < old_limit.size_bytes
     if not (leaves_tiering or starts_compaction or is_tighter):
         return None
-    logs, unknown = await _read_logs(session, snapshot, topic)
+    logs, incomplete_count = await _read_logs(session, snapshot, topic)
     grace_ms = (await _keeping(session, topic, configs)).records_keep_ms
-    now_ms, total, records, kept = SystemClock().now_ms(), 0, 0, 0
+    now_ms, total, records, restorable = SystemClock().now_ms(), 0, 0, 0
     for log in logs:
-        start = max(log.start_under(new, now_ms), log.local_start_offset if leaves_tiering else 0)
+        new_start = max(
+            log.start_under(new_limit, now_ms), log.local_start_offset if leaves_tiering else 0
+        )
         total += log.end_offset - log.start_offset
-        records += start - log.start_offset
+        records += new_start - log.start_offset
         # A topic that goes on copying tiers its records before they expire.
-        tiered_until = start if after.is_copied else min(start, log.tiered_until)
-        kept += max(0, tiered_until - log.start_offset)
+        tiered_until = new_start if after.is_copied else min(new_start, log.tiered_until)
+        restorable += max(0, tiered_until - log.start_offset)
     return Loss(
         topic=topic.name,
         total_records=total,
         records=records,
-        final_records=records - kept if grace_ms else records,
+        final_records=records - restorable if grace_ms else records,
         compactable_records=total - records if starts_compaction else 0,
-        unknown_partitions=unknown,
+        unknown_partitions=incomplete_count,
         grace_ms=grace_ms,
     )
 
 
 async def loss_by_deletion(session: Session, snapshot: Snapshot, topic: TopicInfo) -> Loss:
-    """Returns what is lost with a topic."""
-    logs, unknown = await _read_logs(session, snapshot, topic)
-    logged = () if is_coordinated(topic.configs) else topic.partitions
-    replicas = {number for info in logged for number in info.replicas}
+    """Returns what is lost if a topic is deleted, and for how long the trash would keep it."""
+    logs, incomplete_count = await _read_logs(session, snapshot, topic)
+    partitions_on_disk = () if is_coordinated(topic.configs) else topic.partitions
+    replicas = {broker_id for info in partitions_on_disk for broker_id in info.replicas}
     brokers = (broker for broker in snapshot.brokers if broker.broker_id in replicas)
     total = sum(log.end_offset - log.start_offset for log in logs)
     grace_ms = (await _keeping(session, topic, topic.configs)).topic_keep_ms
@@ -224,7 +237,7 @@ async def loss_by_deletion(session: Session, snapshot: Snapshot, topic: TopicInf
         final_records=0 if grace_ms else total,
         is_whole_topic=True,
         crowded_brokers=await crowded_brokers(session, brokers, topic.name) if grace_ms else (),
-        unknown_partitions=unknown,
+        unknown_partitions=incomplete_count,
         grace_ms=grace_ms,
     )
 
@@ -246,20 +259,27 @@ async def _keeping(
 async def _earlier_deletions_text(
     session: Session, snapshot: Snapshot, topic: TopicInfo, configs: Mapping[str, str]
 ) -> str | None:
-    """Returns what these configs do to the deleted records that are not in the store's trash yet."""
+    """Returns a warning if new configs can cut short the grace period of earlier deletions.
+
+    That concerns the deleted records that have not reached the store's trash. Compaction with a
+    shorter grace period endangers all of them. Otherwise, a shorter period or the end of copying
+    endangers only the untiered ones.
+    """
     starts = await read_starts(session, snapshot, topic.name)
-    if not (own := [e for e in starts if e.where.topic_id == topic.topic_id and e.offsets]):
+    if not (
+        with_deleted := [e for e in starts if e.where.topic_id == topic.topic_id and e.offsets]
+    ):
         return None
-    before = (await _keeping(session, topic, topic.configs)).records_keep_ms
-    after = (await _keeping(session, topic, configs)).records_keep_ms
-    old, new = retention_of(topic.configs, {}), retention_of(configs, {})
-    if after < before and new.is_compacted:
-        count = sum(len(each.offsets) for each in own)
-    elif after < before or (old.is_copied and not new.is_copied):
-        count, after = sum(len(each.untiered) for each in own), 0
+    old_keep_ms = (await _keeping(session, topic, topic.configs)).records_keep_ms
+    new_keep_ms = (await _keeping(session, topic, configs)).records_keep_ms
+    old_retention, new_retention = retention_of(topic.configs, {}), retention_of(configs, {})
+    if new_keep_ms < old_keep_ms and new_retention.is_compacted:
+        count = sum(len(each.offsets) for each in with_deleted)
+    elif new_keep_ms < old_keep_ms or (old_retention.is_copied and not new_retention.is_copied):
+        count, new_keep_ms = sum(len(each.untiered) for each in with_deleted), 0
     else:
         return None
-    limit = f" within {as_duration(after)}" if after else ""
+    limit = f" within {as_duration(new_keep_ms)}" if new_keep_ms else ""
     text = (
         f"This can end the grace period of {counted(count, 'deleted record')} of "
         f"{topic.name}{limit}. That cannot be undone."
@@ -270,24 +290,30 @@ async def _earlier_deletions_text(
 async def _read_logs(
     session: Session, snapshot: Snapshot, topic: TopicInfo
 ) -> tuple[list[LogOutline], int]:
-    """Returns an outline of each partition, and the number of those that are incomplete."""
+    """Returns an outline of each partition's segments, and the number of incomplete outlines.
+
+    An outline is incomplete if its remote segments or its leader cannot be read, or if the leader's
+    list of segments reaches `_MAX_LOCAL_SEGMENTS`.
+    """
     partitions, incomplete = partitions_of(topic), set()
     is_tiered = is_true(topic.configs, REMOTE_STORAGE_ENABLE)
 
     async def read_remote(where: TopicIdPartition) -> list[RemoteLogSegmentMetadata]:
         try:
             segments = await session.metadata.segments(where) if is_tiered else []
-        except AquiferError:  # as when they are in the metadata topic
+        except AquiferError:  # For example, the segments are recorded in the metadata topic.
             incomplete.add(where)
             return []
-        return [e for e in segments if e.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED]
+        return [
+            each for each in segments if each.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        ]
 
     remote = dict(zip(partitions, await in_parallel(map(read_remote, partitions)), strict=True))
     queries = []
     for info, (where, segments) in zip(topic.partitions, remote.items(), strict=True):
-        untiered = max((segment.end_offset + 1 for segment in segments), default=0)
+        first_untiered = max((segment.end_offset + 1 for segment in segments), default=0)
         query = LogQuery(topic_id_partition=where, max_segments=_MAX_LOCAL_SEGMENTS)
-        queries.append((info.leader, replace(query, segments_from_offset=untiered)))
+        queries.append((info.leader, replace(query, segments_from_offset=first_untiered)))
     logs = await describe_logs(session, snapshot, queries, logs_per_request=_LOGS_PER_REQUEST)
     local = {log.topic_id_partition: log for _, log in logs}
     incomplete |= remote.keys() - local.keys()
@@ -296,18 +322,22 @@ async def _read_logs(
 
 
 def outline(remote: Sequence[RemoteLogSegmentMetadata], log: LogDescription | None) -> LogOutline:
-    """Joins a partition's finished segments, in the order of their start offsets, with its leader's log."""
-    found = [Span(e.end_offset + 1, e.segment_size_bytes, e.max_timestamp_ms) for e in remote]
-    tiered_until = max((span.end_offset for span in found), default=0)
+    """Joins a partition's finished remote segments with its leader's log into one outline.
+
+    `remote` is ordered by start offset, and `log` is None if the leader did not answer. A last span
+    stands for the local records beyond the listed segments. A span that adds no offsets is dropped.
+    """
+    candidates = [Span(e.end_offset + 1, e.segment_size_bytes, e.max_timestamp_ms) for e in remote]
+    tiered_until = max((span.end_offset for span in candidates), default=0)
     start = remote[0].start_offset if remote else 0
     if log is not None:
         start = log.log_start_offset
         rolled = [Span(e.end_offset + 1, e.size_bytes, e.max_timestamp_ms) for e in log.segments]
         rest_bytes = max(0, log.local_only_bytes - sum(span.size_bytes for span in rolled))
         newest_ms = log.active_segment.max_timestamp_ms if log.active_segment else 0
-        found += [*rolled, Span(log.log_end_offset, rest_bytes, newest_ms)]
+        candidates += [*rolled, Span(log.log_end_offset, rest_bytes, newest_ms)]
     spans: list[Span] = []
-    for span in found:
+    for span in candidates:
         if span.end_offset > (spans[-1].end_offset if spans else start):
             spans.append(span)
     local_start = log.local_log_start_offset if log else tiered_until

@@ -109,21 +109,22 @@ class ApacheView:
         return await ask_group_offsets(self._session, topic.name)
 
     def log_usage(self, where: TopicIdPartition) -> dict[int, LogUsage]:
-        """Returns a partition's usage by broker.
+        """Returns a partition's disk usage by broker; empty if the leader's offsets are unknown.
 
-        Without a report, the untiered bytes are estimated from the whole local log.
+        Only the leader's entry has offsets. If the leader's plugin has not reported the log, the
+        whole local log counts as untiered.
         """
         log = self._logs[where]
         if (offsets := log.offsets) is None:
             return {}
         size_bytes = log.sizes.get(log.leader, 0)
-        has_highest = log.reported or self.topics[where.topic_id].why_segments_unknown
+        knows_highest_remote = log.reported or self.topics[where.topic_id].why_segments_unknown
         usage = {broker_id: LogUsage(disk_bytes=size) for broker_id, size in log.sizes.items()}
         usage[log.leader] = LogUsage(
             log_start_offset=offsets.log_start_offset,
             local_log_start_offset=offsets.local_log_start_offset,
             log_end_offset=log.end_offset,
-            highest_remote_offset=offsets.highest_remote_offset if has_highest else -1,
+            highest_remote_offset=offsets.highest_remote_offset if knows_highest_remote else -1,
             disk_bytes=size_bytes,
             local_only_bytes=offsets.local_only_bytes if log.reported else size_bytes,
             growth=log.growth,
@@ -132,7 +133,10 @@ class ApacheView:
 
 
 def _state(topic: ApacheTopic, log: ApacheLog) -> ManagedPartition:
-    """Describes a log as a manager would. Only failing tasks are listed, because Kafka does not report its runs."""
+    """Returns a log's tiering state in a manager's format, with the names of the unknown fields.
+
+    Only failing tasks are listed, because Kafka does not report its tasks' runs.
+    """
     offsets = log.offsets or kafka_pb2.ReportedLog(highest_remote_offset=-1)
     failures = log.reported.state.failures if log.reported else ()
     tasks = [
@@ -162,9 +166,13 @@ def _state(topic: ApacheTopic, log: ApacheLog) -> ManagedPartition:
         copy_lag_segments=offsets.copy_lag_segments,
         copy_lag_ms=offsets.copy_lag_ms,
     )
-    unknown = [*_ONLY_MANAGERS, *(() if log.reported else _LAG), *(() if log.offsets else _OFFSETS)]
+    unknown_fields = [
+        *_ONLY_MANAGERS,
+        *(() if log.reported else _LAG),
+        *(() if log.offsets else _OFFSETS),
+    ]
     if log.leader < 0:
-        unknown.append("leader_broker_id")
+        unknown_fields.append("leader_broker_id")
     if topic.settings is None:
-        unknown.append("paused")
-    return ManagedPartition(state, "", unknown, topic.is_copy_delayed)
+        unknown_fields.append("paused")
+    return ManagedPartition(state, "", unknown_fields, topic.is_copy_delayed)
