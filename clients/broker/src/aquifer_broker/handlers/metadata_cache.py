@@ -1,6 +1,8 @@
-"""Describes partitions for Metadata responses, and keeps the descriptions in their wire format.
+"""Describes partitions for Metadata responses, and caches the descriptions in their wire format.
 
-Authorization is by topic and happens outside, so all clients of one version, listener and zone share a description.
+An *audience* is all clients of one API version, listener and zone. They share a description,
+because authorization is by topic and happens elsewhere. A partition's *placement* is the leader and
+the replicas that clients are shown, which for a diskless topic depend on the live brokers.
 """
 
 from array import array
@@ -73,14 +75,14 @@ class MetadataCache:
         view.on_change(self._forget_deleted)
 
     async def partitions(self, topic: TopicInfo, call: Call) -> DescribedPartitions:
-        """Describes a topic's partitions to the sender of a request, with pauses."""
+        """Returns a topic's encoded partitions for a request's sender, from the cache if it is current."""
         zone = kind_of(topic.configs).zone_of(self._view, call.request.client_id)
         audience = _Audience(call.version, call.client.listener, zone)
-        known = self._topics.get(topic.topic_id, {}).get(audience)
-        if known is not None and known.topic is topic and known.brokers is self._view.brokers:
+        cached = self._topics.get(topic.topic_id, {}).get(audience)
+        if cached is not None and cached.topic is topic and cached.brokers is self._view.brokers:
             self._topics.move_to_end(topic.topic_id)
-            return known
-        described = await self._describe(topic, call, known)
+            return cached
+        described = await self._describe(topic, call, cached)
         if self._view.topic_by_id(topic.topic_id) is not None:
             self._keep(audience, described)
         return described
@@ -88,11 +90,12 @@ class MetadataCache:
     async def _describe(
         self, topic: TopicInfo, call: Call, known: DescribedPartitions | None
     ) -> DescribedPartitions:
+        """Encodes a topic's partitions. Unchanged ones are copied from `known`, the cached description."""
         view, listener = self._view, call.client.listener
         brokers = view.brokers
         place = kind_of(topic.configs).placement(view, topic, listener, call.request.client_id)
         encode = array_element_encoder(ApiKey.METADATA, call.version, _PATH)
-        is_current = self._currency(topic, known, listener)
+        is_current = self._is_current_predicate(topic, known, listener)
 
         def describe(index: int) -> tuple[bytes, int]:
             if known is not None and is_current(index):
@@ -104,29 +107,35 @@ class MetadataCache:
         results = await call.pace.map(describe, range(len(topic.partitions)))
         elements = [element for element, _ in results]
         encoded = join_array(ApiKey.METADATA, call.version, elements)
-        first = len(encoded) - sum(map(len, elements))
+        array_prefix_bytes = len(encoded) - sum(map(len, elements))
         return DescribedPartitions(
             topic=topic,
             brokers=brokers,
             encoded=encoded,
-            bounds=array("I", accumulate(map(len, elements), initial=first)),
+            bounds=array("I", accumulate(map(len, elements), initial=array_prefix_bytes)),
             leaders=array("i", (leader for _, leader in results)),
         )
 
-    def _currency(
-        self, topic: TopicInfo, known: DescribedPartitions | None, listener: str
+    def _is_current_predicate(
+        self, topic: TopicInfo, cached: DescribedPartitions | None, listener: str
     ) -> Callable[[int], bool]:
-        """Returns a function that tells, by its index, whether the known description of a partition still holds."""
-        if known is None or known.topic.configs != topic.configs:
+        """Returns a predicate that says whether the `cached` description of a partition still holds.
+
+        The predicate takes the partition's index. A description holds if the topic's configs and
+        the partition's state are the same, and no change of brokers affects its placement.
+        """
+        if cached is None or cached.topic.configs != topic.configs:
             return lambda _: False
-        before, is_placed_anew = known.topic.partitions, None
-        if known.brokers is not self._view.brokers:
-            change = self._broker_change(known.brokers, listener)
+        cached_partitions, is_placed_anew = cached.topic.partitions, None
+        if cached.brokers is not self._view.brokers:
+            change = self._broker_change(cached.brokers, listener)
             is_placed_anew = kind_of(topic.configs).is_placed_anew(change, topic)
 
         def is_current(index: int) -> bool:
             info = topic.partitions[index]
-            is_same = index < len(before) and (before[index] is info or before[index] == info)
+            is_same = index < len(cached_partitions) and (
+                cached_partitions[index] is info or cached_partitions[index] == info
+            )
             return is_same and not (is_placed_anew and is_placed_anew(info))
 
         return is_current
@@ -138,6 +147,7 @@ class MetadataCache:
         return change
 
     def _keep(self, audience: _Audience, described: DescribedPartitions) -> None:
+        """Caches a description, and evicts the least recently used topics while the cache is too big."""
         topic_id = described.topic.topic_id
         audiences = self._topics.setdefault(topic_id, {})
         if (replaced := audiences.get(audience)) is not None:

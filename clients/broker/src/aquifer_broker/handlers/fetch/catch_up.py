@@ -1,4 +1,9 @@
-"""Keeps a lagging tail of a coordinated partition from resetting a consumer."""
+"""Keeps a lagging tail from making a consumer reset its position.
+
+A *tail* is a broker's in-memory log of a coordinated partition, and may be behind the coordinator's
+journal. An offset that seems out of range is reported only after the tail has caught up. A fetch
+reads its partitions in one or more *passes*.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -20,8 +25,10 @@ class _CatchUp(NamedTuple):
 
 
 class FetchCatchUp:
-    """Opens and updates the tails that one fetch needs, in the background and shard by shard, so
-    that its other partitions are still read.
+    """Opens the tails that one fetch needs, and lets them catch up.
+
+    That runs in the background, with one task for each shard of the journal, so that the fetch's
+    other partitions are still read. Each partition is tried once per fetch.
     """
 
     __slots__ = ("_asked", "_current", "_partitions", "_running", "_view")
@@ -30,11 +37,16 @@ class FetchCatchUp:
         self._view = view
         self._partitions = partitions
         self._asked: set[TopicIdPartition] = set()
+        # The partitions whose tails have caught up during this fetch.
         self._current: set[TopicIdPartition] = set()
         self._running: dict[int, _CatchUp] = {}
 
     def begin_pass(self) -> None:
-        """Takes the results of finished catch-ups. One that arrives later says nothing about the reads of this pass."""
+        """Notes which tails have caught up. Call it before each pass.
+
+        A catch-up that ends during a pass must not count for that pass, which may have read the
+        tail before it was current.
+        """
         for shard, (wanted, task) in tuple(self._running.items()):
             if task.done():
                 del self._running[shard]
@@ -44,9 +56,9 @@ class FetchCatchUp:
     def check(
         self, maybe_stale: Iterable[PartitionRead]
     ) -> list[asyncio.Task[set[tuple[str, int]]]]:
-        """Gives a retriable error to the reads whose tails are not known to be current.
+        """Gives a retriable error to the reads whose tails have not caught up, and starts catch-ups.
 
-        Returns the work that may change that.
+        Returns the running catch-up tasks of those reads' shards.
         """
         lagging: defaultdict[int, set[TopicIdPartition]] = defaultdict(set)
         for read in maybe_stale:

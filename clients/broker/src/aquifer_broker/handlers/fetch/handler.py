@@ -148,7 +148,7 @@ class _ConsumerFetch:
                         loop.time() >= download_deadline_s and (size_bytes or fetch_pass.has_remote)
                     )
                 )
-                if not awaits_tails and (
+                should_respond = not awaits_tails and (
                     is_enough
                     or (size_bytes and fetch_pass.cut_short)
                     or fetch_pass.has_remote
@@ -156,7 +156,8 @@ class _ConsumerFetch:
                     or denied_count == session.size
                     or client.long_polls_ended
                     or loop.time() >= until_s
-                ):
+                )
+                if should_respond:
                     return await self._respond(fetch_pass, entries, reads)
             if catching_up:
                 await asyncio.wait(

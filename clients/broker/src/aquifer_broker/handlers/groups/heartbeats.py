@@ -45,6 +45,7 @@ from aquifer_broker.protocol.messages.responses import (
 
 logger = structlog.get_logger(__name__)
 
+# The member types of ConsumerGroupDescribe.
 _CLASSIC_MEMBER: Final = 0
 _CONSUMER_MEMBER: Final = 1
 _NOT_REPORTED: Final = -(2**31)
