@@ -14,7 +14,12 @@ _UNKNOWN: Final = (
 
 
 async def kept_by_store(session: Session) -> str | None:
-    """Returns a sentence if the store keeps deleted objects, or cannot say."""
+    """Returns a warning if the object store keeps, or may keep, objects that Aquifer deletes.
+
+    Each check's `keeping` says how a setting such as versioning keeps them. It is empty if the
+    setting does not, and unset if that is unknown. Returns None if the store is known to keep
+    nothing.
+    """
     try:
         results = await session.storage.check_store(names=(*_NEEDED, "soft-delete"))
     except AquiferError as error:
@@ -24,7 +29,14 @@ async def kept_by_store(session: Session) -> str | None:
             f"The store still has the data: {', and '.join(found)}. Aquifer cannot erase such versions or copies;"
             " remove them with the store's own tools, once no lock prevents that."
         )
-    named = {result.name: result for result in results}
+    by_name = {result.name: result for result in results}
     # A store that cannot be reached gets only the first check.
-    needed = (named.get(name, results[0]) for name in _NEEDED)
-    return next((_UNKNOWN.format(e.message) for e in needed if not e.HasField("keeping")), None)
+    required_results = (by_name.get(name, results[0]) for name in _NEEDED)
+    return next(
+        (
+            _UNKNOWN.format(check.message)
+            for check in required_results
+            if not check.HasField("keeping")
+        ),
+        None,
+    )

@@ -1,5 +1,8 @@
-"""The deleted records that are not in the store's trash: those in segments that their topics still
-have, and those that await tiering.
+"""Finds the deleted records that are still in place, and not in the store's trash.
+
+They are in segments that their topics still have, or await tiering on the leader. They lie between
+a partition's two starts: the kept start, below which records are erased, and the log start, below
+which clients see nothing.
 """
 
 from collections.abc import Iterable
@@ -22,7 +25,7 @@ _LISTING_S: Final = 600.0
 
 @dataclass(frozen=True, slots=True)
 class Starts:
-    """The two starts of a partition.
+    """A partition's kept start and log start, and the deleted records between them.
 
     Attributes:
         recorded: What the metadata service knows.
@@ -48,9 +51,10 @@ class Starts:
     def offsets(self) -> range:
         """The deleted offsets that can be restored, and are not in the store's trash."""
         recorded, end = self.recorded, self.log_start_offset
-        if not recorded.kept_until_ms:
+        if not recorded.kept_until_ms:  # The topic has no trash, or the partition is deleted.
             return range(0)
         first = self.untiered.start
+        # The partition's finished segments span `stored_offset` to `tiered_offset`, if it has any.
         if recorded.HasField("stored_offset"):
             first = min(first, max(recorded.stored_offset, recorded.kept_start_offset))
             end = end if self.untiered else min(end, recorded.tiered_offset)
@@ -63,14 +67,19 @@ class Starts:
 
 
 async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> list[Starts]:
-    """Returns the tiered partitions of the topics with a name or, without one, all that have
-    deleted records in place.
+    """Returns the starts of the tiered partitions of the topics with a name.
+
+    Without a name, it covers all partitions that have deleted records in place, and asks only the
+    leaders that may hold untiered ones.
     """
     recorded = await _read_recorded(session.metadata, name)
-    asked = [key for key, e in recorded.items() if name or e.tiered_offset < e.log_start_offset]
+    asked = [
+        key for key, kept in recorded.items() if name or kept.tiered_offset < kept.log_start_offset
+    ]
     logs = await describe_leaders(session, snapshot, asked)
     if any(recorded[where].tiered_offset < log.kept_start_offset for where, log in logs.items()):
-        # Records that were tiered between the two questions are in neither answer.
+        # Records that were tiered between the two reads above appear in neither, so metadata is
+        # read again.
         recorded = await _read_recorded(session.metadata, name)
     return [Starts(where, row, logs.get(where)) for where, row in recorded.items()]
 
@@ -83,7 +92,10 @@ async def _read_recorded(metadata: Metadata, name: str) -> dict[TopicIdPartition
 async def describe_leaders(
     session: Session, snapshot: Snapshot, partitions: Iterable[TopicIdPartition]
 ) -> dict[TopicIdPartition, LogDescription]:
-    """Describes the partitions whose leaders answer, hidden ones too."""
+    """Returns each partition's log as its leader describes it, also for topics in the trash.
+
+    A partition is omitted if its leader does not answer.
+    """
     queries = (
         (
             info.leader,

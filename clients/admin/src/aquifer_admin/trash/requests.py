@@ -1,4 +1,10 @@
-"""Asks the services for restores and erasures of deleted records, and waits for them."""
+"""Asks the services to restore or erase deleted records, and waits until they have done so.
+
+A `TrashRequest` is stored in the metadata service, and a storage service carries it out. A restore
+gives a topic's deleted records to a new topic. An erasure ends their grace period, and raises the
+kept start: the offset below which records are erased. A row is a partition's deleted segments in a
+listing of the trash.
+"""
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
@@ -33,7 +39,11 @@ _BELOW_LOG_START: Final = (
 
 
 async def await_arrivals(metadata: Metadata, name: str, topic_id: str | None) -> str | None:
-    """Waits for the deletions that have begun. Returns a clause about those that make no progress."""
+    """Waits until the segments whose deletion has begun have reached the trash.
+
+    Returns None once they have, or a clause about those that remain if their number stops changing.
+    Deletions that begin during the wait are ignored.
+    """
     until_ms = 0
 
     async def count() -> int:
@@ -42,9 +52,9 @@ async def await_arrivals(metadata: Metadata, name: str, topic_id: str | None) ->
         until_ms = answer.begun_until_ms
         return sum(count for key, count in answer.segments.items() if topic_id in (None, key))
 
-    if left := await while_it_changes(count):
+    if remaining := await while_it_changes(count):
         return (
-            f"{counted(left, 'deleted segment')} that a manager or Apache Kafka has yet to move "
+            f"{counted(remaining, 'deleted segment')} that a manager or Apache Kafka has yet to move "
             "to the trash; see `aquifer status`"
         )
     return None
@@ -67,63 +77,72 @@ async def restore_records(
     reasons: Collection[str] = (),
     progress: Progress = unobserved,
 ) -> TrashRequest:
-    """Has a topic's deleted records given to a new topic, and returns the finished request.
+    """Restores a topic's deleted records into the new topic `new_name`; returns the ended request.
 
-    A repeated call follows the first one.
+    A repeated call waits for the earlier request, or continues it. `reasons` limits the restore to
+    the records that were deleted for those reasons.
 
     Raises:
         RemoteResourceNotFoundError: The trash has no such records.
-        InvalidRequestError: Several topics of the name have some.
+        InvalidRequestError: Several topics of the name have such records.
         PreconditionError: The services refuse, or no segment has reached the trash yet.
         UnavailableError: The request makes no progress.
     """
     metadata, trash, late = session.metadata, await read_trash(session, name), None
-    known = await list_requests(metadata, name, with_finished=True)
-    earlier = [e for e in known if e.restore.name == new_name and topic_id in (None, e.topic_id)]
-    if not (rows := _choose(trash, name, topic_id, reasons)) and not earlier:
+    all_requests = await list_requests(metadata, name, with_finished=True)
+    earlier_requests = [
+        e for e in all_requests if e.restore.name == new_name and topic_id in (None, e.topic_id)
+    ]
+    if not (rows := _choose(trash, name, topic_id, reasons)) and not earlier_requests:
         late = await await_arrivals(metadata, name, topic_id)
         rows = _choose(await read_trash(session, name), name, topic_id, reasons)
-    for each in earlier:
+    for each in earlier_requests:
         if not each.is_finished or (not rows and await _is_served(metadata, each.restore)):
             return (await follow(session, [each], progress))[0]
-    # An earlier restore may have taken segments, and have failed to serve them.
+    # An earlier restore may have taken segments and then failed. Its target topic is then still
+    # listed in the trash, with the source's id in `restored_from`.
     pages = await metadata.list_trashed_topics()
-    reserved = [each for page in pages for each in page.topics if each.restored_from]
-    continued = (each.restored_from for each in reserved if each.name == new_name)
-    sources = [row.topic_id for row in rows]
-    sources += (each.topic_id for each in earlier if not each.restore.is_served)
-    sources += (each for each in continued if topic_id in (None, each))
-    meant = sources[:1] or [topic_id or "", *(str(each.where.topic_id) for each in trash.starts)]
-    elsewhere = [
+    unfinished_targets = [each for page in pages for each in page.topics if each.restored_from]
+    resumable_ids = (each.restored_from for each in unfinished_targets if each.name == new_name)
+    source_ids = [row.topic_id for row in rows]
+    source_ids += (each.topic_id for each in earlier_requests if not each.restore.is_served)
+    source_ids += (each for each in resumable_ids if topic_id in (None, each))
+    candidate_ids = source_ids[:1] or [
+        topic_id or "",
+        *(str(each.where.topic_id) for each in trash.starts),
+    ]
+    other_restore_warnings = [
         (
             f"an unfinished restore may have taken records of {name!r}; finish it with "
             f"`aquifer trash restore {shell_arguments(each.name)}`"
         )
-        for each in reserved
-        if each.restored_from in meant and each.name != new_name
+        for each in unfinished_targets
+        if each.restored_from in candidate_ids and each.name != new_name
     ]
-    if not sources and (elsewhere or late):
+    if not source_ids and (other_restore_warnings or late):
         waiting = f"nothing was restored, because {name!r} has only {late}, and repeat"
-        raise PreconditionError(elsewhere[0] if elsewhere else waiting)
-    if not sources and trash.topics:
+        raise PreconditionError(other_restore_warnings[0] if other_restore_warnings else waiting)
+    if not source_ids and trash.topics:
         raise RemoteResourceNotFoundError(
             f"a deleted topic returns whole and under its own name; run `aquifer trash restore {shell_arguments(name)}`"
         )
-    if not sources:
+    if not source_ids:
         raise contents.nothing_in_trash(name, topic_id)
-    is_partial = len(rows) < len(_choose(trash, name, sources[0], ()))
-    count = max(((row.partition or 0) + 1 for row in rows), default=0)
-    restore = Restore(name=new_name, reasons=reasons, is_partial=is_partial, min_partitions=count)
-    asked = TrashRequest(topic=name, topic_id=sources[0], restore=restore)
-    (done,) = await follow(session, await _submit(session, [asked]), progress)
-    done.failures.extend(elsewhere)
+    is_partial = len(rows) < len(_choose(trash, name, source_ids[0], ()))
+    partition_count = max(((row.partition or 0) + 1 for row in rows), default=0)
+    restore = Restore(
+        name=new_name, reasons=reasons, is_partial=is_partial, min_partitions=partition_count
+    )
+    request = TrashRequest(topic=name, topic_id=source_ids[0], restore=restore)
+    (done,) = await follow(session, await _submit(session, [request]), progress)
+    done.failures.extend(other_restore_warnings)
     return done
 
 
 def to_erase(trash: Trash, topic_id: str | None) -> Trash:
-    """Returns the part of a listing that may be erased.
+    """Returns the part of a listing of the trash that may be erased, for one topic id or for all.
 
-    Another cluster's segments are included only by their topic id.
+    Segments that another cluster deleted are included only if `topic_id` names their topic.
     """
     topics = [topic for topic in trash.topics if topic_id in (None, topic.topic_id)]
     rows = [row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)]
@@ -132,7 +151,11 @@ def to_erase(trash: Trash, topic_id: str | None) -> Trash:
 
 
 async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> list[TrashRequest]:
-    """Submits an erasure for each topic with chosen records. It takes no record that was deleted since the listing."""
+    """Submits an erasure for each topic that has records in `chosen`, and returns the requests.
+
+    Records that were deleted after `chosen` was listed are not erased. With `is_by_id`, the
+    operator has named the topic by its id, so segments that another cluster deleted are erased too.
+    """
     requests: defaultdict[str, TrashRequest] = defaultdict(TrashRequest)
 
     def raise_kept_start(topic: str, topic_id: str, number: int, offset: int) -> Erasure:
@@ -150,7 +173,8 @@ async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> l
             raise_kept_start(where.topic, where.topic_id, where.partition, offset)
     for row in (row for row in chosen.segments if row.segments):
         number, end = row.partition or 0, (row.end_offset or 0) + 1
-        # Any other row can be a copy of live offsets, which get a grace period of their own if they are deleted.
+        # Segments that were deleted for another reason can be copies of live offsets. The kept
+        # start must not pass those, because they get their own grace period if they are deleted.
         offset = end if row.reason in _BELOW_LOG_START else 0
         erasure = raise_kept_start(row.topic, row.topic_id, number, offset)
         erasure.deleted_until_ms = max(erasure.deleted_until_ms, row.last_deleted_ms)
@@ -161,7 +185,10 @@ async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> l
 async def erase_topics(
     metadata: Metadata, topics: Sequence[DeletedTopic], name: str
 ) -> list[DeletedTopic]:
-    """Ends the grace period of topics, and returns those that nobody has restored since the listing."""
+    """Ends the grace period of deleted topics, and returns the topics that were really erased.
+
+    A topic that was restored since the listing is spared. `name` is the listing's filter.
+    """
     for start in range(0, len(topics), _TOPICS_A_CALL):
         times = {each.topic_id: each.deleted_ms for each in topics[start : start + _TOPICS_A_CALL]}
         await metadata.release_deleted_topics(topic_ids=list(times), deleted_ms=times)
@@ -173,34 +200,39 @@ async def erase_topics(
 async def follow(
     session: Session, requests: Sequence[TrashRequest], progress: Progress = unobserved
 ) -> list[TrashRequest]:
-    """Waits for requests, and returns them finished once the bucket's cluster manifest has their results.
+    """Waits until the requests have finished, and returns their final states.
+
+    It also waits until the cluster manifest in the bucket includes their results.
 
     Raises:
-        UnavailableError: They make no progress, or the database has lost one.
+        UnavailableError: The requests make no progress, or the database has lost one.
     """
     latest = {(each.topic_id, each.restore.name): each for each in requests}
     name = requests[0].topic if len(requests) == 1 else ""
     stage, done, advance = "", 0, unobserved("", None)
 
-    async def left() -> Mapping[object, object]:
+    async def poll_unfinished() -> Mapping[object, object]:
+        """Refreshes the requests; returns, for each unfinished one, a mark of its progress."""
         nonlocal stage, done, advance
         await session.storage.check_trash_requests()
         listed = await list_requests(session.metadata, name, with_finished=True)
         found = {(each.topic_id, each.restore.name): each for each in listed}
-        for key, before in latest.items():
-            if key not in found or found[key].revision < before.revision:
+        for key, previous in latest.items():
+            if key not in found or found[key].revision < previous.revision:
                 raise UnavailableError("the database has lost the request; repeat the command")
             latest[key] = found[key]
         unfinished = {key: each for key, each in latest.items() if not each.is_finished}
+        # The progress bar shows only the first unfinished request.
         for each in list(unfinished.values())[:1]:
             if each.stage != stage:
                 stage, done, advance = each.stage, 0, progress(each.stage, None)
             advance(each.done - done)
             done = each.done
-        # A service that is at work raises the revision, but so does one that fails again and again.
+        # A working service raises the revision, but so does one that fails repeatedly. After an
+        # error, only a new stage or count is therefore progress.
         return {key: (e.stage, e.done) if e.error else e.revision for key, e in unfinished.items()}
 
-    if requests and bool(await while_it_changes(left)):
+    if requests and bool(await while_it_changes(poll_unfinished)):
         causes = (each.error for each in latest.values() if each.error and not each.is_finished)
         raise UnavailableError(
             f"the request makes no progress ({next(causes, 'no storage service is working on it')});"
@@ -218,7 +250,7 @@ async def _submit(session: Session, requests: Sequence[TrashRequest]) -> list[Tr
 
 
 async def _is_served(metadata: Metadata, restore: Restore) -> bool:
-    """Whether the topic that a restore has made still exists."""
+    """Whether a restore has got its new topic served, and that topic still exists."""
     if restore.target.kafka_cluster_id:
         partitions = await metadata.remote_partitions(restore.name)
         ids = [where.topic_id for where, has_segments in partitions.items() if has_segments]
@@ -230,14 +262,19 @@ async def _is_served(metadata: Metadata, restore: Restore) -> bool:
 def _choose(
     trash: Trash, name: str, topic_id: str | None, reasons: Collection[str]
 ) -> list[DeletedSegments]:
-    """Returns the rows of the one topic that is meant."""
+    """Returns the rows of the one topic to restore, among those that match the id and reasons.
+
+    Raises:
+        InvalidRequestError: The rows belong to several topics, or only to another cluster's topics,
+            and `topic_id` must choose.
+    """
     rows = [row for row in trash.segments if topic_id in (None, row.topic_id)]
     rows = [row for row in rows if not reasons or row.reason in reasons]
     ids = sorted({row.topic_id for row in rows if row.is_own or topic_id})
     if ids[1:] or (rows and not ids):
-        named = ", ".join(sorted({row.topic_id for row in rows}))
+        choices = ", ".join(sorted({row.topic_id for row in rows}))
         whose = "several topics" if ids else "another cluster's or an earlier database's topic"
         raise InvalidRequestError(
-            f"the trash has segments of {whose} called {name!r}; choose among {named} with --topic-id"
+            f"the trash has segments of {whose} called {name!r}; choose among {choices} with --topic-id"
         )
     return [row for row in rows if row.topic_id in ids]

@@ -1,4 +1,10 @@
-"""Explains the segments of Apache Kafka's partitions, with the reasons that a manager gives for the broker nodes."""
+"""Answers `aquifer why` for a partition of Apache Kafka, as a manager does for broker nodes.
+
+Each `Explanation` answers one question about a range of offsets: why they are `STILL_LOCAL`, why
+their remote segment is `NOT_DELETED`, or whether they are `UNREADABLE`. It has a reason, which is
+the name of a `WhyReason`, and a text. `facts` holds what is known of the partition. The topic's
+settings are known only with `--bootstrap`.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -39,6 +45,13 @@ _NO_SETTINGS: Final = "--bootstrap adds the topic's settings"
 
 @dataclass(frozen=True, kw_only=True)
 class _Evidence:
+    """What is known of one partition.
+
+    Attributes:
+        offsets: The leader's offsets and sizes; an empty message if they are unknown.
+        segments: The remote segments in metadata, in any state.
+    """
+
     topic: ApacheTopic
     log: ApacheLog
     offsets: kafka_pb2.ReportedLog
@@ -50,7 +63,8 @@ class _Evidence:
     ) -> Explanation:
         """Builds an explanation from the names of a `WhyQuestion` and a `WhyReason`.
 
-        Adds the failures of a `KafkaTask` if one is given.
+        If `task` is a `KafkaTask` that the leader reports as failing, its failures are added. The
+        default, 0, names no task.
         """
         message = manager_pb2.Explanation(
             question=manager_pb2.WhyQuestion.Value(f"WHY_QUESTION_{question}"),
@@ -92,31 +106,39 @@ class _Evidence:
 async def explain_log(
     session: Session, topic: ApacheTopic, log: ApacheLog, offset: int | None, segment_id: str | None
 ) -> list[Explanation]:
-    """Explains an offset, a remote segment, or else each part of the local log and the oldest remote segment."""
-    unknown = topic.why_segments_unknown
-    if unknown and segment_id is not None:
+    """Explains one remote segment, one offset, or by default the partition as a whole.
+
+    The default covers each part of the local log, some unfinished remote segments, the oldest
+    finished one, and whether the log start can be read if it is remote.
+    """
+    why_unknown = topic.why_segments_unknown
+    if why_unknown and segment_id is not None:
         raise PreconditionError(
-            f"the segment's state is unknown, because {unknown}; ask with --offset"
+            f"the segment's state is unknown, because {why_unknown}; ask with --offset"
         )
-    segments = [] if unknown else await session.metadata.segments(log.where)
+    segments = [] if why_unknown else await session.metadata.segments(log.where)
     offsets = log.offsets or kafka_pb2.ReportedLog()
     facts = _Evidence(
         topic=topic, log=log, offsets=offsets, segments=segments, now_ms=SystemClock().now_ms()
     )
     if segment_id is not None:
-        chosen = [segment for segment in segments if str(segment.segment_id.id) == segment_id]
-        if not chosen:
+        to_explain = [segment for segment in segments if str(segment.segment_id.id) == segment_id]
+        if not to_explain:
             raise RemoteResourceNotFoundError(
                 f"metadata has no segment {segment_id} of {topic.name}-{log.where.partition}",
                 reason=ErrorReason.SEGMENT_NOT_FOUND,
             )
-        offset = min(max(chosen[0].start_offset, offsets.log_start_offset), chosen[0].end_offset)
+        offset = min(
+            max(to_explain[0].start_offset, offsets.log_start_offset), to_explain[0].end_offset
+        )
     elif offset is not None:
-        chosen = facts.holding(offset)
+        to_explain = facts.holding(offset)
     else:
-        chosen = [segment for segment in segments if segment.state != FINISHED][:_MAX_UNFINISHED]
-        chosen += [segment for segment in segments if segment.state == FINISHED][:1]
-    remote = [_about(segment, _not_deleted(facts, segment)) for segment in chosen]
+        to_explain = [segment for segment in segments if segment.state != FINISHED][
+            :_MAX_UNFINISHED
+        ]
+        to_explain += [segment for segment in segments if segment.state == FINISHED][:1]
+    remote = [_about(segment, _not_deleted(facts, segment)) for segment in to_explain]
     if log.offsets is None:
         text = "no broker reports that it leads the partition; see `aquifer status`"
         return [facts.answer("STILL_LOCAL", "LEADER_UNKNOWN", text, range(0)), *remote]
@@ -139,20 +161,28 @@ def _about(segment: RemoteLogSegmentMetadata, answer: Explanation) -> Explanatio
 
 
 def _still_local(facts: _Evidence) -> Iterator[Explanation]:
+    """Yields why each part of the local log is still on disk.
+
+    The parts are the copied segments, the rolled segments that are not copied yet, and the active
+    segment.
+    """
     log, settings = facts.offsets, facts.topic.settings
     start, end = log.local_log_start_offset, facts.log.end_offset
     if not facts.topic.is_tiered:
         text = "remote.storage.enable is false"
         yield facts.answer("STILL_LOCAL", "TIERING_DISABLED", text, range(start, end))
         return
-    uncopied = max(start, log.highest_remote_offset + 1)
-    if start < uncopied:
-        yield from _copied_but_local(facts, range(start, uncopied))
-    active = max(uncopied, log.active_offset)
-    if uncopied < active:
+    first_uncopied = max(start, log.highest_remote_offset + 1)
+    if start < first_uncopied:
+        yield from _copied_but_local(facts, range(start, first_uncopied))
+    active_start = max(first_uncopied, log.active_offset)
+    if first_uncopied < active_start:
         task = kafka_pb2.KAFKA_TASK_COPY
         yield facts.answer(
-            "STILL_LOCAL", *_why_not_copied(facts, uncopied), range(uncopied, active), task
+            "STILL_LOCAL",
+            *_why_not_copied(facts, first_uncopied),
+            range(first_uncopied, active_start),
+            task,
         )
     reason, text = "ACTIVE_SEGMENT", "it is the active segment; only rolled segments are copied"
     if facts.log.reported is None:
@@ -168,11 +198,14 @@ def _still_local(facts: _Evidence) -> Iterator[Explanation]:
             f". A segment rolls at {as_bytes(settings['segment.bytes'])} (segment.bytes), with the first record"
             f" after {as_duration(settings['segment.ms'])} (segment.ms), or once it is past local retention"
         )
-    yield facts.answer("STILL_LOCAL", reason, text, range(active, end))
+    yield facts.answer("STILL_LOCAL", reason, text, range(active_start, end))
 
 
 def _copied_but_local(facts: _Evidence, offsets: range) -> Iterator[Explanation]:
-    """Splits the copied part of the local log where Kafka's next retention check stops."""
+    """Yields why `offsets`, which are already copied to the store, are still on disk.
+
+    They are split into those that Kafka's next retention check deletes and those that it keeps.
+    """
     unknown = facts.topic.why_segments_unknown
     if unknown or facts.topic.settings is None:
         reason = "SEGMENTS_UNKNOWN" if unknown else "SETTINGS_UNKNOWN"
@@ -181,47 +214,56 @@ def _copied_but_local(facts: _Evidence, offsets: range) -> Iterator[Explanation]
         return
     limit, local_bytes = facts.topic.settings.local, facts.log.sizes.get(facts.log.leader, 0)
     copies = [segment for segment in facts.retained if segment.end_offset >= offsets.start]
-    kept = first_kept(copies, limit, local_bytes, facts.now_ms)
-    count = max(0, kept.start_offset - offsets.start) if kept else len(offsets)
-    if offsets[:count]:
+    oldest_kept = first_kept(copies, limit, local_bytes, facts.now_ms)
+    due_count = max(0, oldest_kept.start_offset - offsets.start) if oldest_kept else len(offsets)
+    if offsets[:due_count]:
         text = "it is past local retention; the broker's next check deletes it (log.retention.check.interval.ms)"
-        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_DUE", text, offsets[:count])
-    if kept and offsets[count:]:
+        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_DUE", text, offsets[:due_count])
+    if oldest_kept and offsets[due_count:]:
         text = (
             f"it is remote, and local retention is {limit.text}. That stops at the segment at "
-            f"offset {kept.start_offset}: {facts.age(kept)}"
+            f"offset {oldest_kept.start_offset}: {facts.age(oldest_kept)}"
         )
-        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_NOT_REACHED", text, offsets[count:])
+        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_NOT_REACHED", text, offsets[due_count:])
 
 
 def _why_not_copied(facts: _Evidence, offset: int) -> tuple[str, str]:
+    """Returns the reason and the text for rolled segments from `offset` on that are not copied."""
     log, reported = facts.offsets, facts.log.reported
-    waits = f"{counted(log.copy_lag_segments, 'rolled segment')} of {as_bytes(log.copy_lag_bytes)}"
+    backlog = (
+        f"{counted(log.copy_lag_segments, 'rolled segment')} of {as_bytes(log.copy_lag_bytes)}"
+    )
     if facts.topic.is_copy_disabled:
         return "COPY_DISABLED", "remote.log.copy.disable is true."
     if facts.failure(kafka_pb2.KAFKA_TASK_COPY):
-        return "COPY_FAILING", f"the copy of {waits} fails."
+        return "COPY_FAILING", f"the copy of {backlog} fails."
     if reported and reported.state.loading_ms:
         text = "the plugin is still loading the partition's segment metadata"
         return "METADATA_UNREACHABLE", text
     # A former leader may have left an unfinished copy.
     if any(s.state == _COPYING and s.broker_id == facts.log.leader for s in facts.holding(offset)):
-        return "COPYING", f"the first of {waits} is being uploaded"
+        return "COPYING", f"the first of {backlog} is being uploaded"
     if log.last_stable_offset < log.active_offset:
         text = f"the last stable offset is {log.last_stable_offset}, and only segments below it are copied"
         return "NOT_STABLE", text
-    return _why_waiting(facts, waits)
+    return _why_waiting(facts, backlog)
 
 
-def _why_waiting(facts: _Evidence, waits: str) -> tuple[str, str]:
+def _why_waiting(facts: _Evidence, backlog: str) -> tuple[str, str]:
+    """Returns the reason and the text for a copy that only awaits a quota, a slot or the next run.
+
+    `backlog` describes the waiting segments, such as "2 rolled segments of 1.0 GiB".
+    """
     limits = facts.log.reported.broker.report.reached_limits if facts.log.reported else ()
     for key, reason in ((COPY_QUOTA, "WAITING_FOR_COPY_QUOTA"), (COPIERS, "WAITING_FOR_COPY_SLOT")):
         if key in limits:
             return (
                 reason,
-                f"{key} has held up the leader's copies lately, and {waits} may wait for it",
+                f"{key} has held up the leader's copies lately, and {backlog} may wait for it",
             )
-    text = f"the next run of Kafka's copy task takes {waits} (remote.log.manager.task.interval.ms)"
+    text = (
+        f"the next run of Kafka's copy task takes {backlog} (remote.log.manager.task.interval.ms)"
+    )
     if facts.topic.is_copy_delayed:
         text += ", once they have reached remote.copy.lag.ms or remote.copy.lag.bytes"
     elif facts.topic.settings is None:
@@ -230,6 +272,7 @@ def _why_waiting(facts: _Evidence, waits: str) -> tuple[str, str]:
 
 
 def _not_deleted(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
+    """Explains why a remote segment still exists: retention keeps it, or its deletion is pending."""
     offsets, task = range(segment.start_offset, segment.end_offset + 1), 0
     if found := _why_kept(facts, segment):
         reason, text = found
@@ -247,7 +290,7 @@ def _not_deleted(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> Explana
 
 
 def _why_kept(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[str, str] | None:
-    """Returns why retention leaves a remote segment, or None if it is due."""
+    """Returns the reason and the text for keeping a remote segment, or None if its deletion is due."""
     if facts.topic.is_left or not facts.topic.is_tiered:
         return "PARTITION_DELETION", "Kafka no longer tiers the topic; see `aquifer status`"
     if segment.state == _COPYING:
@@ -265,6 +308,10 @@ def _why_kept(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[str,
 
 
 def _why_retained(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[str, str] | None:
+    """Returns how the retention limits keep a finished segment, or None if they would delete it.
+
+    The result is the reason and the text.
+    """
     if facts.topic.settings is None:
         return "SETTINGS_UNKNOWN", f"{facts.age(segment)}; {_NO_SETTINGS}"
     if (limit := facts.topic.settings.total) == Limit():
@@ -285,31 +332,39 @@ async def _readability(session: Session, facts: _Evidence, offset: int) -> Expla
 
     UNREADABLE names the question, not the verdict.
     """
-    log, at = facts.offsets, range(offset, offset + 1)
-    held = [segment for segment in facts.holding(offset) if segment.state == FINISHED]
+    log, just_offset = facts.offsets, range(offset, offset + 1)
+    holding_segments = [segment for segment in facts.holding(offset) if segment.state == FINISHED]
     if offset < log.log_start_offset:
         reason, text = "BELOW_LOG_START", f"the log starts at {log.log_start_offset}"
     elif offset >= facts.log.end_offset:
         reason, text = "ABOVE_LOG_END", f"the log ends at {facts.log.end_offset}"
     elif offset >= log.local_log_start_offset:
         reason, text = "READ_LOCALLY", "it is read from the broker's disk"
-    elif unknown := facts.topic.why_segments_unknown:
+    elif why_unknown := facts.topic.why_segments_unknown:
         reason, text = (
             "SEGMENTS_UNKNOWN",
-            f"it is remote. Its segment is unknown, because {unknown}",
+            f"it is remote. Its segment is unknown, because {why_unknown}",
         )
-    elif not held:
+    elif not holding_segments:
         reason = "NO_SEGMENT"
         text = "the metadata service has no finished segment with it; see `aquifer status`"
     else:
-        found = facts.answer("UNREADABLE", *await _test_read(session, facts, held[-1], offset), at)
-        return _about(held[-1], found)
-    return facts.answer("UNREADABLE", reason, text, at)
+        found = facts.answer(
+            "UNREADABLE",
+            *await _test_read(session, facts, holding_segments[-1], offset),
+            just_offset,
+        )
+        return _about(holding_segments[-1], found)
+    return facts.answer("UNREADABLE", reason, text, just_offset)
 
 
 async def _test_read(
     session: Session, facts: _Evidence, segment: RemoteLogSegmentMetadata, offset: int
 ) -> tuple[str, str]:
+    """Reads `offset` from a remote segment, and returns the reason and the text for the result.
+
+    Even if that read succeeds, a read failure that the broker reports for the segment counts.
+    """
     failure, manifest = facts.failure(kafka_pb2.KAFKA_TASK_READ), None
     text = "the previous storage plugin serves it, so no read was tried"
     try:
@@ -327,6 +382,7 @@ async def _test_read(
     except AquiferError as error:
         lacks_key = error.reason is ErrorReason.ENCRYPTION_KEY_UNAVAILABLE
         return "ENCRYPTION_KEY_UNAVAILABLE" if lacks_key else "STORE_UNREACHABLE", error.message
+    # A failed read is reported with the last offset of its segment.
     if failure and failure.offset == segment.end_offset:
         reason = "OBJECTS_CORRUPT" if manifest else "OBJECTS_MISSING"
         return reason, f"the broker cannot read it: {failure.error}"
