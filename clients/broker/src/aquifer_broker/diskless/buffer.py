@@ -1,10 +1,12 @@
-"""Decides whose batches enter a WAL writer when its memory is full, or when the store has all that
-it can take.
+"""Decides whose batches enter a WAL writer when its memory is full, or the store is at its limit.
 
-Connections get equal shares in bytes. Each has a position: the bytes that it has been given. The
-queue is ordered by the position that a request would reach. The common position advances with what
-the store finishes, and a connection that is behind it has used less than its share. It need not
-wait for the store, so a small producer passes the large ones.
+The *store's limit* is how many bytes may be on their way to the store at once.
+
+Connections get equal shares in bytes, by fair queueing. Each has a *position*: the bytes that it
+has been given. The queue is ordered by the position that a request would reach. The *common
+position* advances with what the store finishes, and a connection that is behind it has used less
+than its share. Such a connection may exceed the store's limit with *extra* bytes, so a small
+producer passes the large ones.
 """
 
 import asyncio
@@ -36,7 +38,13 @@ _FULL: Final = (
 
 
 class Room(NamedTuple):
-    """What some batches take until they are stored. `extra_bytes` are those that have passed the store's limit."""
+    """The space that some batches take in the buffer until they are stored.
+
+    Attributes:
+        size_bytes: The batches themselves.
+        entry_bytes: The memory of their bookkeeping.
+        extra_bytes: The part of `size_bytes` that was admitted beyond the store's limit.
+    """
 
     size_bytes: int
     entry_bytes: int
@@ -45,11 +53,12 @@ class Room(NamedTuple):
 
 @dataclass(slots=True)
 class _Account:
-    """A connection that has met a queue.
+    """The state of a connection that has had to queue.
 
     Attributes:
-        is_owed: Its last request was refused, so the next keeps about that place.
-        deadlines_s: Those of its last requests that followed each other without a pause.
+        is_owed: Its last request was refused, so the next keeps about that place in the queue.
+        served_s: When its last request stopped waiting.
+        deadlines_s: The deadlines of its last requests that followed each other without a pause.
     """
 
     position: float = -inf
@@ -58,9 +67,11 @@ class _Account:
     deadlines_s: deque[float] = field(default_factory=lambda: deque(maxlen=_WINDOW_REQUESTS))
 
     def latest_s(self, deadline_s: float, now_s: float) -> float:
-        """When a request stops waiting.
+        """Notes a request's deadline, and returns the time at which the request must stop waiting.
 
-        Its producer's time-out began when it was sent, which was up to a window earlier.
+        The producer's time-out began when it sent the request, which may have been up to
+        `_WINDOW_REQUESTS` pipelined requests ago. So the earliest of their deadlines counts, less a
+        share for the upload and commit.
         """
         if now_s - self.served_s > _PIPELINED_S:
             self.deadlines_s.clear()
@@ -69,7 +80,11 @@ class _Account:
         return min(self.deadlines_s) - _UPLOAD_SHARE * (deadline_s - now_s)
 
     def refuse(self, size_bytes: int) -> None:
-        """Takes back a request. Those right behind it fail too, so that they do not overtake it."""
+        """Takes a refused request's bytes back from the position.
+
+        The requests right behind it get a deadline in the past, so that they fail too and do not
+        overtake it.
+        """
         self.position, self.is_owed = self.position - size_bytes, True
         self.deadlines_s.append(-inf)
 
@@ -85,6 +100,7 @@ class WalBuffer:
     """The memory of one WAL writer, and its bytes on their way to the store. Times are the event loop's.
 
     Attributes:
+        used: The bytes of `capacity` that are taken.
         limited_s: When the store's limit was last reached.
     """
 
@@ -95,7 +111,7 @@ class WalBuffer:
         self._pace = pace
         self._loop = asyncio.get_running_loop()
         self._unstored_bytes = self._extra_bytes = 0
-        self._position = 0.0
+        self._common_position = 0.0
         self._queue: list[_Waiter] = []
         self._accounts: TTLCache[Hashable, _Account] = TTLCache(
             _CONNECTIONS, _CONNECTION_MEMORY_S, self._loop.time
@@ -128,7 +144,7 @@ class WalBuffer:
     async def acquire(
         self, room: Room, connection: Hashable, deadline_s: float, *, is_awaited: bool
     ) -> Room:
-        """Waits for a connection's turn, and returns what it has taken.
+        """Waits for a connection's turn, takes `room`, and returns it with any `extra_bytes` set.
 
         A cancelled call holds nothing.
 
@@ -145,8 +161,9 @@ class WalBuffer:
         if latest_s <= began_s:
             account.served_s = began_s
             raise UnavailableError(_FULL)
+        # A connection that was idle starts at most its credit behind the common position.
         credit_bytes = max(_CREDIT_BYTES, room.size_bytes if account.is_owed else 0)
-        account.position = max(account.position, self._position - credit_bytes)
+        account.position = max(account.position, self._common_position - credit_bytes)
         account.position, account.is_owed = account.position + room.size_bytes, False
         waiter = _Waiter(account.position, room, self._loop.create_future())
         insort(self._queue, waiter, key=attrgetter("position"))
@@ -164,7 +181,7 @@ class WalBuffer:
             timer.cancel()
             account.served_s = self._loop.time()
         self._note_wait(began_s, account.served_s)
-        if isinstance(outcome, str):
+        if isinstance(outcome, str):  # The cause of a refusal.
             account.refuse(room.size_bytes)
             raise UnavailableError(outcome)
         return outcome
@@ -182,13 +199,17 @@ class WalBuffer:
         self.end_upload(room.size_bytes, room.extra_bytes)
 
     def end_upload(self, size_bytes: int, extra_bytes: int) -> None:
-        """Notes that bytes no longer wait for the store. They stay in memory until `release`."""
+        """Notes that bytes no longer wait for the store, and admits waiters in their place.
+
+        The bytes stay in memory until `release`.
+        """
         self._unstored_bytes -= size_bytes
         self._extra_bytes -= extra_bytes
-        # It passes nobody who waits for more than a share.
-        first = self._queue[0].position if self._queue else inf
-        advanced = self._position + size_bytes / (len(self._queue) + 1)
-        self._position = max(self._position, min(advanced, first))
+        # The common position advances by one connection's share of the bytes, but not past the
+        # first waiter, who would then seem to have used less than its share.
+        first_waiter_position = self._queue[0].position if self._queue else inf
+        advanced = self._common_position + size_bytes / (len(self._queue) + 1)
+        self._common_position = max(self._common_position, min(advanced, first_waiter_position))
         self._grant()
 
     def release(self, size_bytes: int) -> None:
@@ -198,6 +219,11 @@ class WalBuffer:
             self._grant()
 
     def _grant(self) -> None:
+        """Admits waiters from the head of the queue, until one does not fit the memory or the store's limit.
+
+        At the limit, a waiter that is behind the common position is still admitted, as long as the
+        extra bytes are below the limit too.
+        """
         while self._queue:
             waiter, limit_bytes = self._queue[0], self._pace.limit_bytes
             if waiter.granted.cancelled():
@@ -206,8 +232,10 @@ class WalBuffer:
             if not self._fits(room := waiter.room):
                 return
             if self._unstored_bytes < limit_bytes:
-                self._position = max(self._position, waiter.position - room.size_bytes)
-            elif waiter.position < self._position and self._extra_bytes < limit_bytes:
+                self._common_position = max(
+                    self._common_position, waiter.position - room.size_bytes
+                )
+            elif waiter.position < self._common_position and self._extra_bytes < limit_bytes:
                 room = room._replace(extra_bytes=room.size_bytes)
             else:
                 self.limited_s = self._loop.time()

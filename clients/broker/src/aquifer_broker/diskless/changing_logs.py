@@ -16,7 +16,8 @@ _REVISITED: Final = 32
 class ChangingLogs:
     """The hosted partitions, divided into changing and resting ones.
 
-    A partition rests until an offset of its log moves.
+    A *resting* partition gets no periodic work. It becomes changing again when an offset of its log
+    moves.
     """
 
     def __init__(self) -> None:
@@ -58,7 +59,11 @@ class ChangingLogs:
                 resting.pop(tip, None)
 
     def rest(self, partition: Partition, oldest_epoch: int, batches: int) -> None:
-        """Lets a partition rest, unless it has left. The figures describe the segments that it keeps for readers."""
+        """Lets a partition rest, unless it has been removed or already rests.
+
+        `oldest_epoch` and `batches` are the oldest WAL epoch and the number of batches in the
+        segments that it keeps for readers.
+        """
         tip = partition.topic_id_partition
         if self._changing.get(tip) is not partition:
             return

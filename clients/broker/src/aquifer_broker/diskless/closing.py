@@ -22,10 +22,19 @@ _SETTLING_MS: Final = 400
 _GAIN: Final = 4
 _MAX_STEP: Final = 1.6
 _IRREGULAR_S: Final = 5.0
+_EARLY_SHARE: Final = 0.9
+"""A file that closes within this share of the interval has closed early."""
 
 
 class Closing(NamedTuple):
-    """When a file closed, by both clocks, with its requests and the mean time for which they had waited."""
+    """The facts about a WAL file at its closing.
+
+    Attributes:
+        at_s: The monotonic time.
+        wall_ms: The wall-clock time, which places the file in a trial.
+        requests: The number of Produce requests in the file.
+        waited_s: The mean time for which they had waited for the file to close.
+    """
 
     at_s: float
     wall_ms: int
@@ -34,15 +43,18 @@ class Closing(NamedTuple):
 
 
 class ClosingPolicy:
-    """The pace of one WAL writer. Times are monotonic.
+    """Decides when one WAL writer closes its files. Times are monotonic.
 
-    A file is *open* while it takes batches, and *under way* from `close` until `end`. The open file
-    is *due* one interval after the previous file closed, or at the searched pace if that is slower.
-    A *hurried* file is due earlier, at the cap on uploads. The search runs in *trials* of two
-    seconds, the first at half the multiple and the second at the whole. After a trial, the multiple
-    moves towards the pace at which requests waited less, or towards one if it has delayed no file.
-    The cost is that the writer never settles on one pace, and that the trials need the brokers'
-    clocks to agree. See "The pace of files" in docs/internals/wal.md.
+    A file is *open* while it takes batches, and *under way* from `close` until `end`. The *pace* is
+    a *multiple* of the time that a file is under way. The open file is *due* one interval after the
+    previous file closed, or one pace after it if that is later. A *hurried* file is due earlier, at
+    the cap on uploads.
+
+    The policy searches for the best multiple in *trials* of two wall-clock seconds: the even second
+    uses half the multiple, and the odd second the whole. After a trial, the multiple moves towards
+    the pace at which requests waited less, or towards one if it has delayed no file. The cost is
+    that the writer never settles on one pace, and that the trials need the brokers' clocks to
+    agree. See "The pace of files" in docs/internals/wal.md.
 
     Attributes:
         interval_s: The shortest time between files while producers keep up.
@@ -54,37 +66,44 @@ class ClosingPolicy:
         self.interval_s = interval_s
         self.closed_s = self._closed_early_s = -inf
         self.round_trip_s = 0.0
-        self._hurried_s = self._last_taken_s = inf
-        self._second = self._trial = self._under_way = 0
+        self._hurried_due_s = self._last_round_trip_s = inf
+        self._last_closed_second = self._trial = self._under_way = 0
         self._multiple, self._has_delayed = 1.0, False
-        self._taken_s: deque[float] = deque(maxlen=5)
-        self._waits_s: tuple[list[float], list[float]] = [], []
+        self._recent_round_trips_s: deque[float] = deque(maxlen=5)
+        # The requests' waits in the current trial: in its faster second, and in its slower one.
+        self._trial_waits_s: tuple[list[float], list[float]] = [], []
 
     @property
     def usual_s(self) -> float:
         """When the next file is due unless it is hurried.
 
-        Each file under way delays that, so few pile up in an outage.
+        The pace is based on the last file's round trip, but on no more than `_SLOW_MEDIANS` median
+        round trips for each file under way. That cap also applies until the last file has ended.
+        Each file under way thus delays the next, so few pile up in an outage.
         """
-        slow_s = (
-            _SLOW_MEDIANS * self.round_trip_s * max(1, self._under_way) if self._taken_s else inf
+        round_trip_cap_s = (
+            _SLOW_MEDIANS * self.round_trip_s * max(1, self._under_way)
+            if self._recent_round_trips_s
+            else inf
         )
-        multiple = self._multiple if self._second % 2 else self._multiple / 2
-        pace_s = min(multiple * min(self._last_taken_s, slow_s), _LONGEST_S)
+        multiple = self._multiple if self._last_closed_second % 2 else self._multiple / 2
+        pace_s = min(multiple * min(self._last_round_trip_s, round_trip_cap_s), _LONGEST_S)
         return self.closed_s + max(self.interval_s, pace_s)
 
     def due_s(self, opened_s: float, is_arriving: bool = False, is_expected: bool = False) -> float:
-        """When the open file closes.
+        """Returns when the open file, which was opened at `opened_s`, closes.
 
-        It waits half an interval for a request whose records would otherwise wait a whole one.
+        It waits half an interval longer for a request whose records would otherwise wait a whole
+        one.
 
         Args:
-            is_arriving: It has only a part of a request.
-            is_expected: A producer is about to send one, which a hurried file does not wait for.
+            is_arriving: The file has only a part of a request so far.
+            is_expected: A producer is about to send a request. A hurried file does not wait for
+                that.
         """
         usual_s = self.usual_s
-        is_waiting = is_arriving or (is_expected and usual_s <= self._hurried_s)
-        due_s = max(opened_s, min(self._hurried_s, usual_s))
+        is_waiting = is_arriving or (is_expected and usual_s <= self._hurried_due_s)
+        due_s = max(opened_s, min(self._hurried_due_s, usual_s))
         return due_s + self.interval_s / 2 if is_waiting else due_s
 
     def forecast_s(self, now_s: float, *, is_open: bool) -> float:
@@ -92,51 +111,66 @@ class ClosingPolicy:
         if not is_open and now_s > self.usual_s + self.interval_s:
             return inf
         is_irregular = now_s < self._closed_early_s + _IRREGULAR_S
-        return -inf if is_irregular else min(self._hurried_s, self.usual_s)
+        return -inf if is_irregular else min(self._hurried_due_s, self.usual_s)
 
     def hurry(self, now_s: float, cap_per_s: float) -> float:
-        """Replaces the interval with a cap for the open file, because a producer can send nothing
-        more. Returns the cap's delay.
+        """Makes the open file due as early as the cap on uploads allows, and returns the delay until then.
+
+        Call it when a producer can send nothing more. The due time changes only if the cap allows
+        an upload before the interval ends.
         """
         due_s = max(now_s, self.closed_s + 1 / cap_per_s)
         if due_s < self.closed_s + self.interval_s:
-            self._hurried_s = min(self._hurried_s, due_s)
+            self._hurried_due_s = min(self._hurried_due_s, due_s)
         return due_s - now_s
 
     def close(self, opened_s: float, requests: int, now_s: float, wall_ms: int) -> Closing:
-        """Notes that the open file has closed. `end` must follow once."""
-        if now_s < self.closed_s + 0.9 * self.interval_s:
+        """Notes that the open file has closed, and returns its `Closing`, which must be passed to `end` once."""
+        if now_s < self.closed_s + _EARLY_SHARE * self.interval_s:
             self._closed_early_s = now_s
         self._has_delayed |= self.usual_s > max(opened_s, self.closed_s + self.interval_s)
-        self.closed_s, self._second = now_s, wall_ms // 1000
-        self._hurried_s = self._last_taken_s = inf
+        self.closed_s, self._last_closed_second = now_s, wall_ms // 1000
+        self._hurried_due_s = self._last_round_trip_s = inf
         self._under_way += 1
+        # On average, a request has waited for half of the time for which the file was open.
         return Closing(now_s, wall_ms, requests, (now_s - opened_s) / 2)
 
     def end(self, closing: Closing, now_s: float) -> None:
-        """Notes that a file has its first result, or waits only for an earlier file."""
+        """Notes that a file has its first result, or waits only for an earlier file.
+
+        It records the file's round trip, concludes the trial if a new one has begun, and adds the
+        waits of the file's requests to the current trial.
+        """
         self._under_way -= 1
-        self._taken_s.append(taken_s := now_s - closing.at_s)
-        self.round_trip_s = median(self._taken_s)
-        if closing.at_s == self.closed_s:
-            self._last_taken_s = taken_s
-        if self._second // 2 != self._trial:
+        self._recent_round_trips_s.append(taken_s := now_s - closing.at_s)
+        self.round_trip_s = median(self._recent_round_trips_s)
+        if closing.at_s == self.closed_s:  # No later file has closed.
+            self._last_round_trip_s = taken_s
+        if self._last_closed_second // 2 != self._trial:
             self._learn()
         second, into_ms = divmod(closing.wall_ms, 1000)
         if second // 2 == self._trial and into_ms >= _SETTLING_MS:
-            self._waits_s[second % 2].extend([closing.waited_s + taken_s] * closing.requests)
+            self._trial_waits_s[second % 2].extend([closing.waited_s + taken_s] * closing.requests)
 
     def _learn(self) -> None:
-        """Moves the multiple towards the better pace.
+        """Concludes a trial: moves the multiple towards the pace with the shorter waits, and starts the next trial.
 
-        If it has delayed no file, it returns towards one, which suits most loads.
+        If the pace has delayed no file, the multiple returns towards one, which suits most loads.
         """
-        faster, slower = self._waits_s
+        faster_pace_waits, slower_pace_waits = self._trial_waits_s
         if not self._has_delayed:
             self._multiple **= 0.5
-        elif any(faster) and any(slower):
-            step = min(max((fmean(faster) / fmean(slower)) ** _GAIN, 1 / _MAX_STEP), _MAX_STEP)
-            # The faster pace stays below the longest, or the two would be the same.
-            most = 1.75 * max(_LONGEST_S / max(self.round_trip_s, self.interval_s), 1)
-            self._multiple = min(max(self._multiple * step, 1 / 32), most)
-        self._trial, self._waits_s, self._has_delayed = self._second // 2, ([], []), False
+        elif any(faster_pace_waits) and any(slower_pace_waits):
+            step = min(
+                max((fmean(faster_pace_waits) / fmean(slower_pace_waits)) ** _GAIN, 1 / _MAX_STEP),
+                _MAX_STEP,
+            )
+            # The factor is below 2, so that the faster pace stays below `_LONGEST_S`. Otherwise
+            # both paces would be capped, and so be the same.
+            max_multiple = 1.75 * max(_LONGEST_S / max(self.round_trip_s, self.interval_s), 1)
+            self._multiple = min(max(self._multiple * step, 1 / 32), max_multiple)
+        self._trial, self._trial_waits_s, self._has_delayed = (
+            self._last_closed_second // 2,
+            ([], []),
+            False,
+        )

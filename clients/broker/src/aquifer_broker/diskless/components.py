@@ -67,6 +67,10 @@ class CoordinatedPorts:
 class DisklessComponents:
     """The WAL writers, cache and background loops of a broker, as an async context manager.
 
+    A *sequencer* gives batches their offsets: the partition's leader, or the batch coordinator. A
+    log *releases* the records that are tiered or deleted, after which it does not need their WAL
+    files.
+
     Attributes:
         peer_handlers: To be served on the inter-broker listener.
         writers: The WAL writer for each sequencer. Their files are in different stores.
@@ -149,6 +153,10 @@ class DisklessComponents:
         self.windows = ProducerWindows(settings, self._writers, clock)
 
     async def __aenter__(self) -> Self:
+        """Deletes the previous run's cache, starts following the hosted partitions, and starts the loops.
+
+        Leaving the context gives the writers `_DRAIN_S` to finish, and deletes the cache again.
+        """
         await self._delete_cache()
         self._running.push_async_callback(self._delete_cache)
         self._running.push_async_callback(self._tasks.close)
@@ -178,24 +186,27 @@ class DisklessComponents:
             writer.give_up(cause)
 
     async def reports(self, partitions: Sequence[TopicIdPartition]) -> list[WalReport]:
-        """Tells the WAL File Manager which files partitions need.
+        """Returns, for the WAL File Manager, a report of the WAL files that each partition still needs.
 
-        Those that cannot report here and now are left out.
+        A partition is left out if this broker does not lead it, or it cannot report at the moment.
         """
         found = (self._partitions.hosted_leader(tip.topic_id, tip.partition) for tip in partitions)
-        led = [leader for leader in found if isinstance(leader, Replica)]
-        await self._refresh(filter(reports.has_unrecorded_deletion, (leader.log for leader in led)))
-        made = []
-        for partition in led:
+        leaders = [leader for leader in found if isinstance(leader, Replica)]
+        await self._refresh(
+            filter(reports.has_unrecorded_deletion, (leader.log for leader in leaders))
+        )
+        wal_reports = []
+        for partition in leaders:
             try:
                 if (report := reports.report(partition, self._view.wal_floor)) is not None:
-                    made.append(report)
+                    wal_reports.append(report)
             except AquiferError as error:
                 logger.error("wal_report_failed", error=str(error))
             await asyncio.sleep(0)
-        return made
+        return wal_reports
 
     def _attach(self, partition: Partition) -> None:
+        """Adds a newly hosted partition to the upkeep, and gives its log a source for reading from WAL files."""
         self._upkeep.logs.add(partition)
         if (log := partition.log).diskless.source is None:
             downloads = self._downloads[kind_of_log(log).sequencer]
@@ -217,6 +228,11 @@ class DisklessComponents:
             await self._refresh(filter(release.is_release_due, self._diskless_logs()))
 
     async def _refresh(self, logs: Iterable[Log]) -> None:
+        """Advances the logs' released offsets as far as the metadata service allows, a few logs at a time.
+
+        A failure is only logged.
+        """
+
         async def refresh(log: Log) -> None:
             try:
                 async with self._refreshes:
@@ -239,6 +255,10 @@ class DisklessComponents:
         self.windows.check()
 
     async def _maintain_segments(self) -> None:
+        """Trims and rolls the diskless segments, and drops the cached and expected files that nothing needs.
+
+        Files of epochs above the floor can still be committed, so they count as needed.
+        """
         oldest_epoch, floor = await self._upkeep.run(), self._view.wal_floor
         self.cache.retain(oldest_epoch, floor)
         if (needed_epoch := min(oldest_epoch, floor + 1)) != self._retained_epoch:
@@ -260,7 +280,7 @@ class DisklessComponents:
             self.cache.move_to(others[0])
 
     async def _delete_cache(self) -> None:
-        self.cache.move_to(self.cache.directory)
+        self.cache.move_to(self.cache.directory)  # A move evicts all that the cache has on disk.
         for directory in self._cache_directories():
             for stale in (directory, directory.with_name(_COPIES_DIRECTORY)):
                 await on_disk(partial(shutil.rmtree, stale, ignore_errors=True))

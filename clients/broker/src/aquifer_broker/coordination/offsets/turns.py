@@ -33,23 +33,24 @@ class OffsetWriteLocks:
     async def of(
         self, group_id: str, partitions: Collection[tuple[str, int]] | None
     ) -> AsyncIterator[None]:
-        """Locks the offsets of some partitions, or of the whole group for None, once earlier
-        writers of those have finished.
+        """Locks the offsets of some partitions, or of the whole group for None, for the block.
+
+        It first waits for the earlier writers of any of those offsets.
 
         Raises:
-            TimeoutError: they took longer than a call may take.
+            TimeoutError: the earlier writers took longer than a call may take.
         """
         writes = self._writes.setdefault(group_id, [])
-        mine = _Write(None if partitions is None else frozenset(partitions))
-        before = [write for write in writes if write.conflicts_with(mine)]
-        writes.append(mine)
+        this_write = _Write(None if partitions is None else frozenset(partitions))
+        earlier_conflicts = [write for write in writes if write.conflicts_with(this_write)]
+        writes.append(this_write)
         try:
             async with asyncio.timeout(_WAIT_S):
-                for write in before:
+                for write in earlier_conflicts:
                     await write.done.wait()
             yield
         finally:
-            mine.done.set()
-            writes.remove(mine)
+            this_write.done.set()
+            writes.remove(this_write)
             if not writes:
                 del self._writes[group_id]

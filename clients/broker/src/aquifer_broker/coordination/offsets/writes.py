@@ -21,7 +21,11 @@ _VIEW_WAIT_S: Final = 5.0
 
 
 class CoordinatedOffsets:
-    """Writes that the metadata service refuses once another broker may have coordinated the group.
+    """Offset writes that the metadata service refuses once another broker may have coordinated the group.
+
+    Each carries a `Coordination`: this broker's epoch and the version of its cluster view. If a
+    broker has registered since that version, nothing is written, and the method waits until the
+    view has caught up.
 
     Every method raises GroupRefusedError if this broker's lease has expired; nothing was written.
     UnavailableError or TimeoutError means that the outcome is unknown, or that the view did not
@@ -44,7 +48,12 @@ class CoordinatedOffsets:
         partitions: Sequence[tuple[str, int]] | None,
         coordination: Coordination,
     ) -> None:
-        """Deletes the given offsets, or the group for None. Raises UnavailableError if it must be validated again."""
+        """Deletes the given offsets, or all of the group's for None.
+
+        Raises:
+            UnavailableError: Brokers have registered since `coordination`, so the caller must
+                validate again.
+        """
         if partitions is not None and not partitions:
             return  # The store would take an empty list for the whole group.
         if not await self._written(
@@ -53,7 +62,7 @@ class CoordinatedOffsets:
             raise UnavailableError("the set of brokers changed; retry")
 
     async def expire(self, group_id: str, expiry: OffsetExpiry, coordination: Coordination) -> int:
-        """Returns how many offsets were deleted; 0 if brokers have registered since."""
+        """Expires a group's offsets, and returns how many were deleted; 0 if brokers have registered since."""
         deleted = 0
 
         async def write() -> None:
@@ -64,6 +73,11 @@ class CoordinatedOffsets:
         return deleted
 
     async def _written(self, write: Awaitable[None]) -> bool:
+        """Awaits a write, and returns whether it was applied.
+
+        If it was refused because brokers have registered, this returns False once the view shows
+        them.
+        """
         try:
             await write
         except PreconditionError as error:
@@ -76,6 +90,7 @@ class CoordinatedOffsets:
         return True
 
     async def _await_current_view(self, error: ConcurrentUpdateError) -> None:
+        """Waits until the view has the cluster version that `error` names."""
         version = error.metadata.get("clusterVersion")
         if version is None:
             raise UnavailableError(error.message) from error

@@ -1,4 +1,10 @@
-"""The uploader's side of a commit through the owner of one shard."""
+"""Commits a broker's uploaded batches through the batch coordinator that owns one shard.
+
+A batch's *predecessor* is its producer's previous batch, if that had no result yet. The coordinator
+answers EARLY to a batch that it cannot decide yet, as before its predecessor has arrived. The batch
+is then sent again, and after `_GAP_WAIT_S` as its *last try*. A producer is *unverified* in a
+partition if the coordinator has refused a batch because the partition was not in its transaction.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -70,9 +76,12 @@ class _Pending:
     """A stored batch without a result. Times are the event loop's.
 
     Attributes:
+        stored: Where the batch is in its WAL file.
         added: The addition of the partition to the batch's transaction, which must succeed first.
         is_strict: A sequence gap is an error even if the coordinator does not know the producer.
         is_in_doubt: The batch was in a request that got no response, and that may still arrive.
+        due_s: The batch is not sent before this time.
+        last_try_s: From this time on, it is sent as a last try.
         timer: Fails the batch if the coordinator stays unavailable.
     """
 
@@ -114,12 +123,12 @@ class CoordinatorCommitter:
 
     One request is in flight; the batches that arrive meanwhile share the next.
 
-    After a failure it sends empty requests until one succeeds, so that no more batches get an
-    unknown outcome. `on_committed` is called with a log's key and the offset after each committed
-    batch.
+    After a request gets no response, the committer is *failing*. It then sends empty requests until
+    one succeeds, so that no more batches get an unknown outcome. `on_committed` is called with a
+    log's key and the offset after each committed batch.
 
-    `max_stalled` returns the shard's share of the WAL buffer, in batches. The shard may exceed it
-    for a second.
+    `max_stalled` returns the shard's share of the WAL buffer, in batches. If the pending batches
+    exceed that share for a second, the shard is *stalled*, and *sheds* (fails) the surplus.
     """
 
     def __init__(
@@ -138,8 +147,10 @@ class CoordinatorCommitter:
         self._in_flight: Sequence[_Pending] = ()
         self._loop = asyncio.get_running_loop()
         self._pending: dict[Coordinates, _Pending] = {}
-        # The lowest sequence whose transaction could not be verified.
-        self._unverified: LRUCache[tuple[LogKey, int, int], int] = LRUCache(_REFUSED_PRODUCERS)
+        # By log, producer id and epoch, the lowest sequence whose transaction was not verified.
+        self._first_unverified_sequences: LRUCache[tuple[LogKey, int, int], int] = LRUCache(
+            _REFUSED_PRODUCERS
+        )
         self._changed = asyncio.Event()
         self._is_sending = False
         self._failing_since_s = inf
@@ -151,8 +162,10 @@ class CoordinatorCommitter:
         return self._failing_since_s < inf
 
     def refusal(self) -> CommitResult | None:
-        """Returns the error for new batches after a long outage, or while a shard that is down or
-        slow has its share of the buffer.
+        """Returns the error with which new batches must be refused, or None.
+
+        They are refused after a long outage, and while a failing or stalled shard fills its share
+        of the buffer.
         """
         if self.is_failing and self._loop.time() >= self._failing_since_s + _PATIENCE_S:
             return CommitResult(ErrorCode.kafka_storage_error, self._failure)
@@ -161,7 +174,11 @@ class CoordinatorCommitter:
         return None
 
     def commit(self, batches: Sequence[StoredBatch]) -> None:
-        """See `Committer`."""
+        """Queues batches for the coordinator, and starts the sending task unless it runs.
+
+        Each batch is committed at most once, after its predecessor. Its `on_result` is called
+        later.
+        """
         span = trace.get_current_span()
         for partition, header, placeholder, stored, predecessor, options, on_result in batches:
             key = log_key(partition.topic_id, partition.partition)
@@ -169,6 +186,7 @@ class CoordinatorCommitter:
             encoded_predecessor = predecessor.encode() if predecessor else b""
             log_append_time = partition.topic in options.log_append_time_topics
             is_last_try = False
+            # A faster constructor of `Commit`, which takes all fields in order.
             commit = _commit(
                 (
                     key,
@@ -193,7 +211,7 @@ class CoordinatorCommitter:
             self._tasks.start(self._send_all())
 
     def abandon(self, stored: Coordinates) -> None:
-        """See `Committer`."""
+        """Stops waiting for a batch's result; the batch may still be committed. Idempotent."""
         if (pending := self._pending.pop(stored, None)) is not None:
             pending.stop_timer()
 
@@ -219,17 +237,30 @@ class CoordinatorCommitter:
                 self._complete(pending, _STALLED_IN_DOUBT if pending.is_in_doubt else _STALLED)
 
     def _prepare_transactional(self, pending: _Pending, added: Addition | None) -> None:
+        """Sets up a transactional batch, which is not sent before its partition's addition (`added`) has succeeded.
+
+        A batch that must follow an earlier one is made *strict*: it must continue the producer's
+        sequence. That holds after an unverified batch, and, if the partition is added implicitly,
+        for any sequence but 0.
+        """
         pending.transactional_id, pending.added = pending.options.transactional_id, added
         sequence = pending.sequence
-        # Where partitions are added implicitly, each transaction has its own epoch.
-        first = self._unverified.get(pending.producer, sequence) if added is None else 0
-        if sequence > first and not pending.commit.has_predecessor:
+        # Where partitions are added implicitly, each transaction has its own epoch, and so starts
+        # at sequence 0.
+        first_sequence = (
+            self._first_unverified_sequences.get(pending.producer, sequence) if added is None else 0
+        )
+        if sequence > first_sequence and not pending.commit.has_predecessor:
             pending.is_strict = True
             pending.commit = pending.commit._replace(has_predecessor=True)
         if added is not None and not added.done():
             added.add_done_callback(lambda _: self._changed.set())
 
     async def _send_all(self) -> None:
+        """Sends one request at a time until no batch is pending and the coordinator responds.
+
+        While the committer is failing, it sends only empty, untraced probes.
+        """
         try:
             while self._pending or self.is_failing:
                 self._changed.clear()
@@ -239,9 +270,9 @@ class CoordinatorCommitter:
                     with trace.use_span(trace.INVALID_SPAN):
                         await self._send((), {})
                     continue
-                due, ids = self._next_request()
+                due, transactional_ids = self._next_request()
                 if due:
-                    await self._send_traced(due, ids)
+                    await self._send_traced(due, transactional_ids)
                 else:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(_RESEND_S):
@@ -251,7 +282,12 @@ class CoordinatorCommitter:
             self._watch_backlog()
 
     def _next_request(self) -> tuple[list[_Pending], dict[int, str]]:
-        """The batches that are due, with their transactional ids by producer id."""
+        """Returns the batches to send next, and their transactional ids by producer id.
+
+        It first fails the batches whose partition could not be added to their transaction. A batch
+        is left for later while that addition is under way, before its `due_s`, or if the request is
+        full.
+        """
         for pending in [pending for pending in self._pending.values() if pending.added is not None]:
             if pending.added is not None and pending.added.done():
                 failure, pending.added = pending.added.result(), None
@@ -259,17 +295,25 @@ class CoordinatorCommitter:
                     self._complete(pending, failure)
         now_s = self._loop.time()
         due: list[_Pending] = []
-        ids: dict[int, str] = {}
+        transactional_ids: dict[int, str] = {}
         for pending in self._pending.values():
             if pending.added is not None or pending.due_s > now_s:
                 continue
-            # A client that claims another's producer id must not share its verification.
-            key = pending.transactional_id
-            if key is None or ids.setdefault(pending.producer_id, key) == key:
+            # A request has one transactional id for each producer id. A batch with another one
+            # waits, so that a client that claims another's producer id cannot share its verification.
+            transactional_id = pending.transactional_id
+            if (
+                transactional_id is None
+                or transactional_ids.setdefault(pending.producer_id, transactional_id)
+                == transactional_id
+            ):
                 due.append(pending)
-            if len(due) == COORDINATOR_REQUEST.most or len(ids) == _MAX_TRANSACTIONAL_IDS:
+            if (
+                len(due) == COORDINATOR_REQUEST.most
+                or len(transactional_ids) == _MAX_TRANSACTIONAL_IDS
+            ):
                 break
-        return due, ids
+        return due, transactional_ids
 
     async def _send_traced(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
         telemetry.COMMIT_REQUESTS.add(1)
@@ -279,8 +323,15 @@ class CoordinatorCommitter:
                 span.set_status(trace.StatusCode.ERROR, self._failure)
 
     async def _send(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
+        """Sends one commit request for the batches in `due`, and handles each batch's result.
+
+        A batch is completed with its offset or its error, or is scheduled to be sent again if it
+        came too early. If the request fails, all stay pending. `ids` has their transactional ids by
+        producer id.
+        """
         now_s, commits = self._loop.time(), []
         for pending in due:
+            # The timer would report a definite failure, although this request may commit the batch.
             if pending.timer is not None and not pending.is_in_doubt:
                 pending.stop_timer()
             is_last_try = pending.last_try_s <= now_s
@@ -297,7 +348,7 @@ class CoordinatorCommitter:
             self._in_flight = ()
         self._failing_since_s = inf
         produced_bytes: defaultdict[str, int] = defaultdict(int)
-        has_unverified = bool(self._unverified)
+        has_unverified = bool(self._first_unverified_sequences)
         for pending, result in zip(due, results, strict=True):
             code, base_offset, time_ms, log_start_offset = result
             if not code:
@@ -306,7 +357,7 @@ class CoordinatorCommitter:
                     pending.commit.key, base_offset + pending.header[Field.LAST_OFFSET_DELTA] + 1
                 )
                 if has_unverified:
-                    self._unverified.pop(pending.producer, None)
+                    self._first_unverified_sequences.pop(pending.producer, None)
                 message = None
                 self._complete(
                     pending, _commit_result((_OK, message, base_offset, time_ms, log_start_offset))
@@ -317,14 +368,23 @@ class CoordinatorCommitter:
                 pending.last_try_s = min(pending.last_try_s, self._loop.time() + _GAP_WAIT_S)
             else:
                 if code == Code.TRANSACTION_ABORTABLE:
-                    lowest = self._unverified.get(pending.producer, pending.sequence)
-                    self._unverified[pending.producer] = min(lowest, pending.sequence)
+                    lowest = self._first_unverified_sequences.get(
+                        pending.producer, pending.sequence
+                    )
+                    self._first_unverified_sequences[pending.producer] = min(
+                        lowest, pending.sequence
+                    )
                     has_unverified = True
                 self._complete(pending, _refusal(pending, result))
         for topic, size_bytes in produced_bytes.items():
             produced(topic, size_bytes)
 
     def _note_failure(self, sent: Sequence[_Pending], sent_s: float, error: AquiferError) -> None:
+        """Records that a request got no response.
+
+        At the start of an outage, the batches that were `sent` become in doubt, and every pending
+        batch gets a timer that fails it unless the coordinator returns in time.
+        """
         self._failure = str(error)
         if self.is_failing:
             return
@@ -333,7 +393,7 @@ class CoordinatorCommitter:
         for pending in sent:
             pending.is_in_doubt = True
         for pending in self._pending.values():
-            # A predecessor at another broker is held up as well.
+            # The wait for a predecessor starts anew, because one at another broker is held up too.
             pending.last_try_s = inf
             self._start_timer(pending)
 
@@ -355,6 +415,11 @@ class CoordinatorCommitter:
 
 
 def _refusal(pending: _Pending, result: Result) -> CommitResult:
+    """Converts the coordinator's refusal of a batch into the error and message for its producer.
+
+    A strict batch that did not follow its predecessor is out of order. A client that is too old for
+    TRANSACTION_ABORTABLE gets INVALID_TXN_STATE.
+    """
     code = ErrorCode(result.error_code)
     if code is ErrorCode.kafka_storage_error and pending.is_strict:
         code = ErrorCode.out_of_order_sequence_number

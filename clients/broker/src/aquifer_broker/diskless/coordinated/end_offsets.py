@@ -36,9 +36,10 @@ class EndOffsets:
         )
 
     async def of(self, keys: Iterable[LogKey]) -> Mapping[LogKey, int]:
-        """Returns end offsets that cover every acknowledged batch.
+        """Returns the logs' end offsets, which cover every batch that was acknowledged before the call.
 
-        Logs that the coordinator cannot vouch for are left out.
+        Logs that the coordinator cannot vouch for are left out. The result may also have other
+        callers' logs.
         """
         call = self._next
         call.keys.update(keys)
@@ -47,12 +48,14 @@ class EndOffsets:
         return call.ends
 
     async def _ask(self) -> None:
+        """Asks the coordinator for all end offsets that callers wait for, and wakes them even after a failure."""
         call, self._next = self._next, _Call()
-        keys, most = list(call.keys), COORDINATOR_REQUEST.most
+        keys, keys_per_request = list(call.keys), COORDINATOR_REQUEST.most
         try:
-            for start in range(0, len(keys), most):
-                some = keys[start : start + most]
-                ends = zip(some, await self._client.sync(some), strict=True)
+            for start in range(0, len(keys), keys_per_request):
+                batch = keys[start : start + keys_per_request]
+                ends = zip(batch, await self._client.sync(batch), strict=True)
+                # A negative end means that the coordinator cannot vouch for the log.
                 call.ends.update((key, end) for key, end in ends if end >= 0)
         except AquiferError as error:
             # Clients retry quickly, and the loop that follows the logs reports an outage.

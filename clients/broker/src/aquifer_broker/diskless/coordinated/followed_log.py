@@ -1,4 +1,11 @@
-"""Keeps the tail (the in-memory log) of one coordinated partition in step with the journal, and never ahead of it."""
+"""Keeps the tail of one coordinated partition in step with the journal, and never ahead of it.
+
+The *tail* is the broker's in-memory log of the partition. The broker sends the coordinator the
+tail's *position*, and gets an *update* with the journal entries that follow it and the partition's
+*bounds*: its leader epoch, log start and released offset. Records below the *released offset* are
+tiered or deleted, so the journal may drop their entries. The partition's *home* is its assigned
+leader, which tiers it.
+"""
 
 from itertools import dropwhile
 from math import inf
@@ -23,6 +30,10 @@ class DivergedError(CorruptDataError):
 
 class FollowedLog:
     """Applies the coordinator's updates to one tail, and works out the position to send back.
+
+    After a change of coordinator, the tail is *unverified* until its last batch has been fetched
+    again and found equal. `_version` is that of the last update, or -1, which asks for an update at
+    once.
 
     Attributes:
         journal_bounds: The bounds in the last update; None before the first.
@@ -64,14 +75,16 @@ class FollowedLog:
 
     def position(self) -> Position:
         """The tail's end and version, with the bounds that it proposes."""
+        # An unverified tail asks from one offset earlier, to get its last batch again.
         offset = self.log.log_end_offset - self._is_unverified
         version = self._version if self.updated_in >= self.wanted_in else -1
         return _position((self.key, offset, version, self.proposal()))
 
     def proposal(self) -> Bounds | None:
-        """The bounds to propose, if the journal lacks them.
+        """Returns the bounds that this broker wants the journal to record, or None if it has them already.
 
-        Any tail may raise the log start; the rest is up to the home.
+        Any broker may raise the log start. Only the home raises the released offset and the leader
+        epoch.
         """
         recorded, partition = self.journal_bounds, self.partition
         if recorded is None:
@@ -82,18 +95,20 @@ class FollowedLog:
         if partition.is_assigned_leader and epoch >= recorded.leader_epoch:
             released = self.log.diskless.released_offset
             if released > recorded.released_offset:
-                last = self.log.leader_epochs.epoch_for_offset(released - 1)
+                last_released_epoch = self.log.leader_epochs.epoch_for_offset(released - 1)
                 bounds = bounds._replace(
-                    released_offset=released, released_epoch=-1 if last is None else last
+                    released_offset=released,
+                    released_epoch=-1 if last_released_epoch is None else last_released_epoch,
                 )
             if epoch > recorded.leader_epoch:
                 bounds = bounds._replace(leader_epoch=epoch)
         return None if bounds is recorded else bounds
 
     async def restart(self, bounds: Bounds, bootstrap: RemoteBootstrap) -> None:
-        """Empties the tail, so that it continues after the released records.
+        """Empties the tail, so that it continues at the released offset of `bounds`.
 
-        Call only before the partition is ready.
+        If tiered records lie between the log start and that offset, `bootstrap` sets the log up
+        from remote storage. Call this only before the partition is ready.
         """
         start, released = bounds.log_start_offset, bounds.released_offset
         if released > start:
@@ -109,25 +124,32 @@ class FollowedLog:
         self._version, self._is_unverified = -1, False
 
     def apply(self, update: Update) -> bool:
-        """Takes an update whose released offset the tail has reached. Returns whether the partition's role may change.
+        """Appends an update's entries to the tail, and applies its bounds.
+
+        The tail must have reached the update's released offset.
+
+        Returns:
+            Whether the partition's role may change, because the tail has reached the journal's end
+                for the first time in the journal's leader epoch.
 
         Raises:
             DivergedError: The tail must be discarded.
             CorruptDataError: An entry is damaged.
         """
-        _, version, bounds, end_offset, entries = update
+        _, version, bounds, journal_end, entries = update
         log, partition, has_new_bounds = self.log, self.partition, bounds != self.journal_bounds
-        own_end = log.log_end_offset
-        if has_new_bounds or end_offset < own_end:
+        tail_end = log.log_end_offset
+        if has_new_bounds or journal_end < tail_end:
             self._check_bounds(update)
-        if self._is_unverified or (entries and offset_of(entries) != own_end):
+        if self._is_unverified or (entries and offset_of(entries) != tail_end):
             entries = self._continuation(update)
         if entries:
+            # The home will read the entries' WAL files to tier them, so it tells the downloads.
             expect = self._downloads.expect_soon if partition.is_ready else self._downloads.expect
             log.extend(entries, expect if partition.is_assigned_leader else None)
-            own_end = log.log_end_offset
+            tail_end = log.log_end_offset
         if bounds.log_start_offset > log.log_start_offset:
-            log.move_log_start(min(bounds.log_start_offset, own_end), "the journal's log start")
+            log.move_log_start(min(bounds.log_start_offset, tail_end), "the journal's log start")
         if has_new_bounds:
             self.journal_bounds = bounds
             log.diskless.release(bounds.released_offset)
@@ -136,7 +158,7 @@ class FollowedLog:
             log.journal_released_offset = bounds.released_offset
             log.waiters.note_change()
         log.hide_compactable()
-        is_complete = own_end == end_offset and not self._is_unverified
+        is_complete = tail_end == journal_end and not self._is_unverified
         self._version = version if is_complete else -1
         if not is_complete or partition.joined_epoch == bounds.leader_epoch:
             return False
@@ -144,6 +166,7 @@ class FollowedLog:
         return True
 
     def _check_bounds(self, update: Update) -> None:
+        """Raises `DivergedError` if the journal ends before the tail does, or one of its bounds has gone back."""
         journal_bounds, bounds = self.journal_bounds or Bounds(), update.bounds
         if update.end_offset < self.log.log_end_offset:
             raise DivergedError(
@@ -157,11 +180,14 @@ class FollowedLog:
             raise DivergedError(f"the journal has gone back from {journal_bounds} to {bounds}")
 
     def _continuation(self, update: Update) -> bytes:
-        """The entries that follow the tail.
+        """Returns those of the update's entries that come after the tail's end.
 
-        Empty if the update answers the position of an earlier tail, and would leave a gap.
+        An unverified tail is verified here, by comparing its last entry with the update's. The
+        result is empty if the update answers the position of an earlier tail, and would leave a
+        gap.
         """
         log = self.log
+        # For an unverified tail, this is the last offset of its last batch.
         offset = log.log_end_offset - self._is_unverified
         entries = list(
             dropwhile(
@@ -169,7 +195,8 @@ class FollowedLog:
             )
         )
         if not entries or offset_of(entries[0]) > offset:
-            # Released entries cannot be compared, but they were mirrored, so no rebuild changes them.
+            # A released entry cannot be compared, but counts as verified: it is in the journal's
+            # mirror in the bucket, so no rebuild changes it.
             self._is_unverified &= offset >= update.bounds.released_offset
             return b""
         if self._is_unverified:
