@@ -10,13 +10,13 @@ from aquifer_rpc.auth.identities import Role
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """Access to one RPC.
+    """Says who may call one RPC, and how its calls are treated.
 
     Attributes:
-        roles: may call it.
-        public: needs no credentials.
-        audited: allowed calls are audited too, not only refusals.
-        redact: returns a response without the secrets that only brokers may read.
+        roles: The roles that may call the RPC.
+        public: Whether the RPC can be called without credentials.
+        audited: Whether allowed calls are audited too, not only refusals.
+        redact: Returns a response without the secrets that only brokers may read.
     """
 
     roles: frozenset[Role]
@@ -27,8 +27,9 @@ class Rule:
 
 
 def _without_incarnations(response: Any) -> Any:
-    """Removes the brokers' incarnations from a response, because brokers prove their identity to
-    each other with them.
+    """Returns the response without the brokers' incarnations, and leaves the original unchanged.
+
+    An incarnation is a secret, because a broker uses it to prove its identity to other brokers.
     """
     if response.snapshot.brokers or response.delta.brokers:
         response = copy.deepcopy(response)

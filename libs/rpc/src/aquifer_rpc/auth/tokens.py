@@ -1,4 +1,4 @@
-"""Bearer tokens: their syntax, and the file from which a client reads its own."""
+"""The syntax of bearer tokens, and the file from which a client reads its token."""
 
 import re
 import time
@@ -25,19 +25,20 @@ _COMMENT: Final = re.compile(r"(^|\s)#.*")
 
 
 def read_lines(path: Path) -> dict[int, str]:
-    """The lines of a credentials file by number, without comments and blank lines.
+    """Returns the lines of a credentials file by line number, without comments and blank lines.
 
-    It raises as `read_credentials_text` does.
+    Raises:
+        InvalidConfigurationError: The file is unreadable, too large or not text.
     """
     lines = (_COMMENT.sub("", line).strip() for line in read_credentials_text(path).split("\n"))
     return {number: line for number, line in enumerate(lines, start=1) if line}
 
 
 def read_credentials_text(path: Path) -> str:
-    """The text of a credentials file, with LF line endings.
+    """Returns the text of a credentials file, with LF line endings.
 
     Raises:
-        InvalidConfigurationError: the file is unreadable, too large or not text.
+        InvalidConfigurationError: The file is unreadable, too large or not text.
     """
     try:
         with path.open("rb") as file:
@@ -54,18 +55,18 @@ def read_credentials_text(path: Path) -> str:
 
 
 class GivenToken:
-    """A token that is not the process's own."""
+    """A fixed token that the caller supplies, in place of the one in the process's token file."""
 
     def __init__(self, token: str) -> None:
         self._token = token
 
     def header(self) -> tuple[str, str]:
-        """Metadata for a call."""
+        """Returns the authorization header for a call."""
         return AUTHORIZATION_KEY, f"Bearer {self._token}"
 
 
 class TokenFile:
-    """A client's token. The last valid one stays in use while the file is invalid."""
+    """Reads a client's token from a file. The last valid token stays in use while the file is invalid."""
 
     def __init__(self, path: Path, interval_s: float) -> None:
         """Reads the file; raises `InvalidConfigurationError` unless it holds one token."""
@@ -75,7 +76,7 @@ class TokenFile:
         self._header = self._read()
 
     def header(self) -> tuple[str, str]:
-        """Metadata for a call; rereads the file at most once per interval."""
+        """Returns the authorization header for a call. Rereads the file at most once per interval."""
         if (now_s := time.monotonic()) >= self._next_read_s:
             self._next_read_s = now_s + self._interval_s
             try:
@@ -93,5 +94,9 @@ class TokenFile:
 
 @lru_cache(64)
 def shared_token_file(path: Path, interval_s: float) -> TokenFile:
-    """Returns the process's one reader of a file, so that a channel opened during a rewrite gets the previous token."""
+    """Returns the process's shared reader of a token file.
+
+    Because the reader is shared, a channel that is opened while the file is being rewritten gets
+    the previous token.
+    """
     return TokenFile(path, interval_s)

@@ -32,9 +32,10 @@ class CallOptions:
     """Options of one call.
 
     Attributes:
-        deadline_s: covers all attempts; None only for watch streams.
-        retry: whether a failed attempt may be retried.
-        affinity: calls with the same key go to the same endpoint while it is available; None: any.
+        deadline_s: The time for all attempts together. It is None only for watch streams.
+        retry: Whether a failed attempt may be retried.
+        affinity: Calls with the same key go to the same endpoint while that is available. With
+            None, a call may go to any endpoint.
     """
 
     deadline_s: float | None
@@ -43,7 +44,11 @@ class CallOptions:
 
 
 class Attempts:
-    """Hands out endpoints sequentially until the call succeeds or cannot be retried."""
+    """Chooses the endpoint for each attempt of one call, until the call succeeds or cannot be retried.
+
+    An endpoint is the address of one replica of the service. The outcome of each attempt is
+    reported to the channel's `Monitor` or endpoint list, which track the replicas' health.
+    """
 
     def __init__(
         self,
@@ -59,26 +64,29 @@ class Attempts:
         self._record = record
         self._membership = membership
         self._endpoints = monitor.resolver.endpoints
-        self._ends_s = None if options.deadline_s is None else time.monotonic() + options.deadline_s
+        self._deadline_at_s = (
+            None if options.deadline_s is None else time.monotonic() + options.deadline_s
+        )
         self._attempt = 0
         self._tried: list[Endpoint] = []
-        self._begun_s = time.monotonic()
+        self._attempt_started_s = time.monotonic()
 
     async def next(self) -> tuple[Endpoint, float | None]:
-        """The next endpoint to try, and the remaining time.
+        """Starts an attempt, and returns its endpoint and the seconds left until the call's deadline.
 
         Raises:
-            DeadlineExceededError: no time is left.
+            DeadlineExceededError: No time is left.
         """
         self._attempt += 1
         await self._monitor.prepare(self._remaining_s())
         order = self._endpoints.order(self._options.affinity)
         endpoint = order[0]
         if self._tried:
-            # A replica that refuses costs no time, but a silent or troubled one would hold the call.
+            # A retry takes the least tried endpoint, but avoids those that would leave the call
+            # hanging (`holds_calls`). A replica that refuses connections at least costs no time.
             endpoint = min(order, key=lambda each: (each.holds_calls, self._tried.count(each)))
         self._tried.append(endpoint)
-        self._begun_s = time.monotonic()
+        self._attempt_started_s = time.monotonic()
         remaining_s = self._remaining_s()
         if remaining_s is not None and remaining_s <= 0:
             raise DeadlineExceededError(f"the deadline expired before calling {endpoint.target}")
@@ -90,12 +98,15 @@ class Attempts:
         self._endpoints.heard(endpoint)
 
     async def failed(self, endpoint: Endpoint, error: BaseException) -> None:
-        """Backs off before the next attempt, or raises the final error."""
+        """Waits out the backoff after a failed attempt, or raises the error if no retry is possible.
+
+        There is no backoff if the replica was unreachable and another has not been tried yet.
+        """
         decoded = self.decode(endpoint, error)
         pause_s = self._policy.pause_s(decoded, self._attempt) if self._options.retry else None
         remaining_s = self._remaining_s()
-        has_others = any(other not in self._tried for other in self._endpoints)
-        if pause_s is not None and has_others and decoded.reason is ErrorReason.PEER_UNAVAILABLE:
+        has_untried = any(other not in self._tried for other in self._endpoints)
+        if pause_s is not None and has_untried and decoded.reason is ErrorReason.PEER_UNAVAILABLE:
             pause_s = 0.0
         if pause_s is None or (remaining_s is not None and pause_s >= remaining_s):
             raise decoded from error
@@ -107,31 +118,35 @@ class Attempts:
         raise self.decode(endpoint, error) from error
 
     def decode(self, endpoint: Endpoint, error: BaseException) -> AquiferError:
-        """The domain error of a failed attempt; the endpoint is avoided if it did not respond.
+        """Returns the domain error for a failed attempt, and records the failure.
+
+        Later calls avoid the endpoint if it did not respond or is not ready.
 
         Raises:
-            asyncio.CancelledError: our own task was cancelled.
+            asyncio.CancelledError: The calling task itself was cancelled.
         """
         if isinstance(error, grpc.aio.AioRpcError):
             decoded = from_rpc_error(error)
-            self._judge(endpoint, decoded)
+            self._report_to_monitor(endpoint, decoded)
         else:
-            cut = from_cancellation(error)
-            if not isinstance(cut, AquiferError):
-                raise cut
-            decoded = cut
+            cancellation = from_cancellation(error)
+            if not isinstance(cancellation, AquiferError):
+                raise cancellation
+            decoded = cancellation
             if endpoint.holds_calls:
-                decoded = type(cut)(
-                    f"gave up on {endpoint.target}: {endpoint.cause}", reason=cut.reason
+                # The monitor cancels calls to a silent or troubled replica, so name that cause.
+                decoded = type(cancellation)(
+                    f"gave up on {endpoint.target}: {endpoint.cause}", reason=cancellation.reason
                 )
         self._membership.failed(decoded)
         return decoded
 
-    def _judge(self, endpoint: Endpoint, error: AquiferError) -> None:
-        waited_s = time.monotonic() - self._begun_s
+    def _report_to_monitor(self, endpoint: Endpoint, error: AquiferError) -> None:
+        """Lowers the endpoint's health if the error shows it unreachable, not ready or slow."""
+        waited_s = time.monotonic() - self._attempt_started_s
         if error.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
-            is_answer = error.reason is ErrorReason.NOT_READY
-            health = Health.NOT_SERVING if is_answer else Health.REFUSING
+            has_responded = error.reason is ErrorReason.NOT_READY
+            health = Health.NOT_SERVING if has_responded else Health.REFUSING
             self._monitor.failed(endpoint, health, error.message)
             if self._endpoints.may_be_starting:
                 self._record.awaiting_start(error)
@@ -139,4 +154,4 @@ class Attempts:
             self._monitor.failed(endpoint, Health.DOUBTFUL, error.message)
 
     def _remaining_s(self) -> float | None:
-        return None if self._ends_s is None else self._ends_s - time.monotonic()
+        return None if self._deadline_at_s is None else self._deadline_at_s - time.monotonic()

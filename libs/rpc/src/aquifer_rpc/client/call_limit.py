@@ -6,14 +6,17 @@ from aquifer_core.errors import ErrorReason, UnavailableError
 
 
 class CallLimit:
-    """Lets a few calls run, and the others wait in order. A call's deadline begins once it is inside this context."""
+    """An async context manager that admits `max_calls` calls at a time, and queues the others in order.
+
+    A call's deadline begins only once the call is inside the context.
+    """
 
     def __init__(self, max_calls: int, *, max_wait_s: float) -> None:
         self._slots = asyncio.Semaphore(max_calls)
         self._max_wait_s = max_wait_s
 
     async def __aenter__(self) -> None:
-        """Raises `UnavailableError` if no call has ended in time. Nothing was sent then."""
+        """Waits for a free slot. After `max_wait_s`, raises `UnavailableError` with nothing sent."""
         try:
             async with asyncio.timeout(self._max_wait_s if self._slots.locked() else None):
                 await self._slots.acquire()

@@ -40,12 +40,17 @@ class CallRecord:
         )
         self.metadata: Final = tuple(outgoing_metadata(self._span))
         self._started_s = time.perf_counter()
-        self._expected: AquiferError | None = None
+        self._expected_error: AquiferError | None = None
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _type: object, exc: BaseException | None, _traceback: object) -> None:
+        """Records the call's duration and ends its span.
+
+        The span is marked as failed unless the call succeeded, was cancelled, or raised the error
+        that `awaiting_start` has excused.
+        """
         code = _code(exc)
         _DURATION.record(
             time.perf_counter() - self._started_s,
@@ -56,7 +61,10 @@ class CallRecord:
             self._span.set_attribute(semconv.RPC_CODE.key, code.value[0])
             if isinstance(exc, AquiferError):
                 self._span.set_attribute(semconv.ERROR_REASON.key, exc.reason.value)
-            if code not in (StatusCode.OK, StatusCode.CANCELLED) and exc is not self._expected:
+            if (
+                code not in (StatusCode.OK, StatusCode.CANCELLED)
+                and exc is not self._expected_error
+            ):
                 self._span.set_status(trace.StatusCode.ERROR, code.name)
         self._span.end()
 
@@ -65,11 +73,16 @@ class CallRecord:
         self._span.set_attribute(semconv.ENDPOINT.key, target)
 
     def awaiting_start(self, error: AquiferError) -> None:
-        """Notes that the service has yet to start. That is no failure of a routine call, which will be repeated."""
+        """Notes that `error` only means that the service has not started yet.
+
+        For a routine call, whose span is exported only if it fails, the error does not count as a
+        failure, because the call will be repeated.
+        """
         if is_routine(self._span):
-            self._expected = error
+            self._expected_error = error
 
     def retrying(self, error: AquiferError, attempt: int, pause_s: float) -> None:
+        """Counts a retry, and adds it to the span as an event."""
         _RETRIES.add(
             1, {semconv.RPC_METHOD.key: self._method, semconv.ERROR_REASON.key: error.reason.value}
         )

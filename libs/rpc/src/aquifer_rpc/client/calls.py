@@ -34,18 +34,18 @@ async def call_unary[Req, Res](
     retry: bool = True,
     affinity: bytes | None = None,
 ) -> Res:
-    """Calls a unary RPC.
+    """Calls a unary RPC and returns its response.
 
     Args:
-        method: a stub method on a `Channel`.
-        deadline_s: covers all attempts; None uses the channel's default.
-        retry: whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
-        affinity: key that picks the endpoint when there are several.
+        method: A stub method on a `Channel`.
+        deadline_s: The time for all attempts together. None means the channel's default.
+        retry: Whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
+        affinity: A key that picks the endpoint when there are several.
 
     Raises:
-        AquiferError: a server or transport error.
+        AquiferError: The server or the transport failed.
     """
-    answer: Res = await _ours(method).unary(request, deadline_s, retry, affinity)
+    answer: Res = await _as_method(method).unary(request, deadline_s, retry, affinity)
     return answer
 
 
@@ -57,18 +57,21 @@ def call_stream[Req, Res](
     retry: bool = True,
     affinity: bytes | None = None,
 ) -> AsyncGenerator[Res]:
-    """Calls a server-streaming RPC; retried only before its first message. Closing the generator cancels the RPC.
+    """Calls a server-streaming RPC and returns a generator of its messages.
+
+    The call is retried only before its first message. Closing the generator cancels the RPC.
 
     Args:
-        method: a stub method on a `Channel`.
-        deadline_s: for the whole stream; `FOREVER` for a watch; None takes the channel's default.
-        retry: whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
-        affinity: key that picks the endpoint when there are several.
+        method: A stub method on a `Channel`.
+        deadline_s: The time for the whole stream, or `FOREVER` for a watch. None means the
+            channel's default.
+        retry: Whether UNAVAILABLE and RESOURCE_EXHAUSTED are retried.
+        affinity: A key that picks the endpoint when there are several.
 
     Raises:
-        AquiferError: a server or transport error, possibly in mid-stream.
+        AquiferError: The server or the transport failed, possibly in mid-stream.
     """
-    return _ours(method).stream(request, deadline_s, retry, affinity)
+    return _as_method(method).stream(request, deadline_s, retry, affinity)
 
 
 async def call_upload[Req, Res](
@@ -78,62 +81,70 @@ async def call_upload[Req, Res](
     deadline_s: float | None = None,
     affinity: bytes | None = None,
 ) -> Res:
-    """Calls a client-streaming RPC; retried only until a server is connected, since the requests
-    can be read only once.
+    """Calls a client-streaming RPC and returns its response.
 
-    A response before the last request ends the call, and the remaining requests are not read. A failing
-    source of requests cancels the RPC.
+    The call is retried only until a server is connected, since `requests` can be read only once. A
+    response before the last request ends the call, and the remaining requests are not read. If
+    `requests` raises an error, the RPC is cancelled.
 
     Args:
-        method: a stub method on a `Channel`.
-        requests: messages in order; read no faster than the server takes them.
-        deadline_s: None takes the channel's default.
-        affinity: key that picks the endpoint when there are several.
+        method: A stub method on a `Channel`.
+        requests: The messages in order. They are read no faster than the server accepts them.
+        deadline_s: None means the channel's default.
+        affinity: A key that picks the endpoint when there are several.
 
     Raises:
-        AquiferError: a server or transport error.
+        AquiferError: The server or the transport failed.
     """
-    answer: Res = await _ours(method).upload(requests, deadline_s, affinity)
+    answer: Res = await _as_method(method).upload(requests, deadline_s, affinity)
     return answer
 
 
 async def call_on_stream[Req, Res](
     method: grpc.aio.StreamStreamMultiCallable[Req, Res], request: Req, *, deadline_s: float
 ) -> Res | None:
-    """Exchanges a request for a response on a bidirectional stream, which stays open for later
-    calls. It is never retried.
+    """Sends one request on a bidirectional stream, and returns the response.
 
-    The server must answer each request once, and end its streams after a while: it sees only the
-    headers of a stream's first call.
+    The stream stays open for later calls. The request is never retried. The server must answer each
+    request once. It must also end each stream after a while, because it sees only the headers of
+    the stream's first call.
 
     Returns:
-        None if the stream ended without a response or an error that can be read. The request may
-        have taken effect.
+        None if the stream ended with neither a response nor a readable error. The request may still
+            have taken effect.
 
     Raises:
-        AquiferError: a server or transport error.
+        AquiferError: The server or the transport failed.
     """
-    answer: Res | None = await _ours(method).exchange(request, deadline_s)
+    answer: Res | None = await _as_method(method).exchange(request, deadline_s)
     return answer
 
 
 def with_token[M](method: M, token: str) -> M:
-    """A stub method that sends another bearer token than its channel's.
+    """Returns a copy of a stub method that sends `token` instead of its channel's bearer token.
 
     Raises:
-        ValueError: the channel has no token, so it may be in plaintext.
+        ValueError: The channel has no token of its own, so it may lack TLS.
     """
-    if _ours(method).token is None:
+    if _as_method(method).token is None:
         raise ValueError("only a channel with a token of its own can send another")
-    return cast(M, replace(_ours(method), token=GivenToken(token)))
+    return cast(M, replace(_as_method(method), token=GivenToken(token)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Method:
-    """A stub method on a `Channel`, wrapping one gRPC callable per endpoint.
+    """A stub method on a `Channel`, which wraps one gRPC callable per endpoint (replica address).
 
-    Called directly (`await stub.X(request, timeout=1)`, `async for x in stub.Y(request)`) it
-    behaves as the functions above.
+    A direct call (`await stub.X(request, timeout=1)`, `async for x in stub.Y(request)`) behaves
+    like `call_unary`, `call_stream` or `call_upload`.
+
+    Attributes:
+        bind: Creates the gRPC callable on an endpoint's channel.
+        bound: Each endpoint's callable, with the channel on which it was created.
+        idle_streams: The open bidirectional streams that no request is using.
+        membership: Adds the headers that identify the caller's cluster and database. If its
+            `is_source` is set, the server is the process's own metadata service, whose responses
+            carry the database position and cluster identity that the process must remember.
     """
 
     name: str
@@ -151,7 +162,7 @@ class Method:
     membership: Membership
 
     def __call__(self, request: Any, *, timeout: float | None = None) -> Any:
-        """Dispatches by RPC type; `timeout` is the deadline in seconds."""
+        """Calls the RPC in the way that its type requires. `timeout` is the deadline in seconds."""
         if self.request_streaming and self.response_streaming:
             raise TypeError(f"{self.name}: a bidirectional stream needs `call_on_stream`")
         if self.request_streaming:
@@ -163,6 +174,7 @@ class Method:
     async def unary(
         self, request: Any, deadline_s: float | None, retry: bool, affinity: bytes | None
     ) -> Any:
+        """Makes a unary call, with retries if they are allowed, and returns the response."""
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, retry, affinity, record)
             while True:
@@ -184,15 +196,16 @@ class Method:
     async def stream(
         self, request: Any, deadline_s: float | None, retry: bool, affinity: bytes | None
     ) -> AsyncGenerator[Any]:
+        """Yields the messages of a server-streaming call. It is retried only before its first message."""
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, retry, affinity, record)
             while True:
                 endpoint, timeout_s = await attempts.next()
-                started, call = False, None
+                has_received, call = False, None
                 try:
                     call = self._start(endpoint, record, timeout_s, request)
                     while (message := await call.read()) is not grpc.aio.EOF:
-                        started = True
+                        has_received = True
                         attempts.succeeded(endpoint)
                         if self.membership.is_source:
                             await self.membership.observe(
@@ -201,7 +214,7 @@ class Method:
                             )
                         yield message
                 except CALL_FAILURES as error:
-                    if started:
+                    if has_received:
                         attempts.give_up(endpoint, error)
                     await attempts.failed(endpoint, error)
                 else:
@@ -214,6 +227,11 @@ class Method:
     async def upload(
         self, requests: AsyncIterable[Any], deadline_s: float | None, affinity: bytes | None
     ) -> Any:
+        """Streams `requests` to the server, and returns its response.
+
+        The call is retried only until a server is connected, since `requests` can be read only
+        once.
+        """
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, True, affinity, record)
             while True:
@@ -228,6 +246,7 @@ class Method:
                     if sender is None or not sender.connected:
                         await attempts.failed(endpoint, error)
                     else:
+                        # gRPC's generic error for a failed send may hide the server's status.
                         attempts.give_up(endpoint, sender.instead_of(error))
                 else:
                     attempts.succeeded(endpoint)
@@ -237,9 +256,14 @@ class Method:
                         call.cancel()
 
     async def exchange(self, request: Any, deadline_s: float) -> Any:
+        """Sends one request on an idle or new bidirectional stream, and returns the response.
+
+        Returns None if the stream ended with neither a response nor a status from the server. The
+        stream is kept for reuse only after a response. The request is never retried.
+        """
         with CallRecord(self.name) as record:
             attempts = self._attempts(deadline_s, False, None, record)
-            endpoint, call = self._idle_stream() or ((await attempts.next())[0], None)
+            endpoint, call = self._take_idle_stream() or ((await attempts.next())[0], None)
             try:
                 async with asyncio.timeout(deadline_s):
                     if call is None:
@@ -261,14 +285,14 @@ class Method:
             else:
                 attempts.succeeded(endpoint)
                 self.idle_streams.append((endpoint, call))
-                call = None
+                call = None  # This keeps `finally` from cancelling the stream.
                 return answer
             finally:
                 # A late response must not be taken for that of the next request.
                 if call is not None:
                     call.cancel()
 
-    def _idle_stream(self) -> tuple[Endpoint, Any] | None:
+    def _take_idle_stream(self) -> tuple[Endpoint, Any] | None:
         while self.idle_streams:
             endpoint, call = self.idle_streams.pop()
             if not call.done():
@@ -278,30 +302,37 @@ class Method:
     def _attempts(
         self, deadline_s: float | None, retry: bool, affinity: bytes | None, record: CallRecord
     ) -> Attempts:
-        chosen_s = self.default_deadline_s if deadline_s is None else deadline_s
+        effective_deadline_s = self.default_deadline_s if deadline_s is None else deadline_s
         options = CallOptions(
-            deadline_s=None if chosen_s == FOREVER else chosen_s, retry=retry, affinity=affinity
+            deadline_s=None if effective_deadline_s == FOREVER else effective_deadline_s,
+            retry=retry,
+            affinity=affinity,
         )
         return Attempts(self.monitor, self.policy, options, record, self.membership)
 
     def _start(
         self, endpoint: Endpoint, record: CallRecord, timeout_s: float | None, *request: Any
     ) -> Any:
+        """Starts one attempt on an endpoint, and returns gRPC's call object.
+
+        `request` is empty if the RPC streams its requests.
+        """
         if self.monitor.resolver.is_closed:  # gRPC must not bind a method on a closed channel
             raise grpc.aio.UsageError("Channel is closed.")
         bound = self.bound.get(endpoint)
+        # The monitor may have replaced the endpoint's channel since the callable was created.
         if bound is None or bound[0] is not endpoint.channel:
             bound = self.bound[endpoint] = endpoint.channel, self.bind(endpoint.channel)
-        _, inner = bound
+        _, grpc_callable = bound
         headers = record.metadata if self.token is None else (*record.metadata, self.token.header())
         headers += self.membership.headers()
-        call = inner(*request, timeout=timeout_s, metadata=headers)
+        call = grpc_callable(*request, timeout=timeout_s, metadata=headers)
         endpoint.track(call)
         self.monitor.calling(self.name)
         return call
 
 
-def _ours(method: Any) -> Method:
+def _as_method(method: Any) -> Method:
     if not isinstance(method, Method):
         raise TypeError("the stub was not created on an aquifer_rpc Channel")
     return method

@@ -1,4 +1,7 @@
-"""The rule by which a call chooses a replica."""
+"""Tracks the health of a service's replicas (instances), and orders them for each call.
+
+A *probe* is a background health check of one replica.
+"""
 
 import asyncio
 import hashlib
@@ -17,7 +20,7 @@ logger = structlog.get_logger(__name__)
 START_S: Final = 120.0
 """How long a service that has never answered a channel is taken to be starting."""
 _MAX_HOLD_S: Final = 30.0
-_FORGIVEN_S: Final = 60.0
+_RELAPSE_WINDOW_S: Final = 60.0
 
 
 class Health(IntEnum):
@@ -46,18 +49,20 @@ class Health(IntEnum):
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
 class Endpoint:
-    """One address of a service, and the calls in flight there. Times are by `time.monotonic`.
+    """One address of a service, and the calls in flight to it. Times are by `time.monotonic`.
 
     Attributes:
-        authority: The `host:port` from which the address was resolved, if it was.
-        cause: Why it was last marked down.
-        down_until_s: Until then, a successful probe makes it only `DOUBTFUL`.
-        hold_s: The length of that period, which doubles if it fails again soon afterwards.
-        heard_s: When it last responded to a call.
+        authority: The `host:port` from which the address was resolved, if any.
+        cause: Why the endpoint was last marked down.
+        down_until_s: The end of the *hold*, the period after a failure in which a successful probe
+            makes the endpoint only `DOUBTFUL`.
+        hold_s: The length of the hold, which doubles if the endpoint fails again soon afterwards.
+        heard_s: When the endpoint last responded to a call.
         probed_s: When its last probe ended.
-        slow_s: When it last answered a probe late. It then has `slowness` times as long to answer, for a while.
-        stalled_s: When it last reported nothing but an overdue write.
-        examination: The task that is probing it. Its channel must stay open meanwhile.
+        slow_s: When it last answered a probe late. For a while after that, it has `slowness` times
+            as long to answer.
+        stalled_s: When it last reported an overdue write as its only trouble.
+        examination: The task that is probing it. The endpoint's channel must stay open meanwhile.
     """
 
     target: str
@@ -111,9 +116,13 @@ class Endpoints:
     """Orders endpoints by their health, and puts those of the caller's zone first among equals.
 
     Calls with an affinity key see the endpoints in the order of a rendezvous hash, so that one key
-    goes to one endpoint, and only the keys of an endpoint that is gone move. Calls without one go
+    goes to one endpoint, and only the keys of an endpoint that is gone move. Calls without a key go
     round robin. No endpoint is left out, so a wrong judgement never fails a call that has nowhere
     better to go.
+
+    An endpoint that fails is *marked down*, which begins a *hold* of `hold_s` seconds, at least
+    `down_s`. While the hold lasts, even a successful probe leaves the endpoint behind the working
+    ones.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint], *, down_s: float, zone: str = "") -> None:
@@ -121,12 +130,12 @@ class Endpoints:
         self._down_s = down_s
         self._zone = zone
         self._turn = 0
-        self._awaited_until_s = time.monotonic() + START_S
+        self._may_be_starting_until_s = time.monotonic() + START_S
 
     @property
     def may_be_starting(self) -> bool:
         """Whether the channel is new, and no call on it has succeeded."""
-        return time.monotonic() < self._awaited_until_s
+        return time.monotonic() < self._may_be_starting_until_s
 
     @property
     def best_health(self) -> Health:
@@ -140,11 +149,11 @@ class Endpoints:
         return iter(self._endpoints)
 
     def replace(self, endpoints: Sequence[Endpoint]) -> None:
-        """Choose among these endpoints from now on."""
+        """Replaces the endpoints among which calls choose."""
         self._endpoints = tuple(endpoints)
 
     def order(self, affinity: bytes | None = None) -> list[Endpoint]:
-        """Every endpoint once, in the order to try."""
+        """Returns all endpoints, in the order in which a call should try them."""
         endpoints = self._endpoints
         if len(endpoints) == 1:
             return [endpoints[0]]
@@ -153,23 +162,28 @@ class Endpoints:
                 endpoints,
                 key=lambda endpoint: (self._rank(endpoint), _weight(endpoint.target, affinity)),
             )
+        # Without a key, the endpoints that share the best rank take turns at being first.
         ranked = sorted(endpoints, key=self._rank)
-        equals = sum(self._rank(endpoint) == self._rank(ranked[0]) for endpoint in ranked)
+        best_count = sum(self._rank(endpoint) == self._rank(ranked[0]) for endpoint in ranked)
         self._turn += 1
-        first = self._turn % equals
-        return [*ranked[first:equals], *ranked[:first], *ranked[equals:]]
+        first = self._turn % best_count
+        return [*ranked[first:best_count], *ranked[:first], *ranked[best_count:]]
 
     def heard(self, endpoint: Endpoint) -> None:
-        """Notes a response to a call. Only a probe changes the endpoint's health for the better."""
-        endpoint.heard_s, self._awaited_until_s = time.monotonic(), -inf
+        """Notes a response to a call. The endpoint's health stays, because only a probe improves it."""
+        endpoint.heard_s, self._may_be_starting_until_s = time.monotonic(), -inf
 
     def mark_down(
         self, endpoint: Endpoint, health: Health = Health.REFUSING, cause: str = ""
     ) -> None:
-        """Avoids an endpoint until `mark_up`, and for `down_s` at least."""
+        """Records a failure, so that calls avoid the endpoint until `mark_up`, and for `down_s` at least.
+
+        If a working endpoint fails again soon after its last hold, the hold doubles, up to
+        `_MAX_HOLD_S`.
+        """
         now_s = time.monotonic()
         if endpoint.health is Health.WORKING:
-            is_relapse = now_s - endpoint.down_until_s < _FORGIVEN_S
+            is_relapse = now_s - endpoint.down_until_s < _RELAPSE_WINDOW_S
             endpoint.hold_s = min(2 * endpoint.hold_s, _MAX_HOLD_S) if is_relapse else 0.0
             if len(self) > 1:
                 logger.warning("replica_avoided", address=endpoint.target, cause=cause)
@@ -178,12 +192,15 @@ class Endpoints:
         endpoint.down_until_s = now_s + endpoint.hold_s
 
     def mark_up(self, endpoint: Endpoint) -> None:
-        """Records a successful probe."""
-        has_rivals = len(self) > 1
-        if has_rivals and time.monotonic() < endpoint.down_until_s:
+        """Records a successful probe, which makes the endpoint `WORKING`.
+
+        During its hold, an endpoint becomes only `DOUBTFUL`, unless it is the only endpoint.
+        """
+        has_others = len(self) > 1
+        if has_others and time.monotonic() < endpoint.down_until_s:
             endpoint.health = Health.DOUBTFUL
             return
-        if has_rivals and endpoint.is_avoided:
+        if has_others and endpoint.is_avoided:
             logger.info("replica_used_again", address=endpoint.target)
         endpoint.health = Health.WORKING
 

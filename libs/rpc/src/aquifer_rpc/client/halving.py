@@ -11,9 +11,9 @@ from aquifer_rpc.errors import RESPONSE_LIMIT
 async def in_halves_if_too_large[Query, Answer](
     ask: Callable[[Sequence[Query]], Awaitable[list[Answer]]], queries: Sequence[Query]
 ) -> list[Answer]:
-    """Returns one answer per query in order, halving the queries while a response is too large.
+    """Returns one answer per query, in order. Splits the queries in halves while a response is too large.
 
-    `ask` must change nothing, as it is repeated.
+    `ask` must have no side effects, because it may be called again for the same queries.
     """
     try:
         return await ask(queries)

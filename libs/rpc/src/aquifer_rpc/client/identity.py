@@ -1,4 +1,4 @@
-"""The identity that a process learns from its metadata service, and presents to every other."""
+"""The cluster identity, which a process learns from its metadata service and presents to other services."""
 
 import time
 from contextlib import AbstractContextManager
@@ -48,13 +48,14 @@ class ClusterIdentity:
 
     @property
     def refusal(self) -> str:
-        """The reason for which a service has refused this identity in the last seconds; usually empty."""
+        """The message with which a service refused this identity in the last `_REFUSAL_S`, or ""."""
         return self._refusal if time.monotonic() - self._refused_s < _REFUSAL_S else ""
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """Returns the headers for a request.
+        """Returns the identity header for a request, if the identity is known.
 
-        A rebuild sends none, because it changes the identity; the owner record guards it instead.
+        A rebuild sends no header, because it changes the identity. The owner record guards a
+        rebuild instead.
         """
         return ((IDENTITY_HEADER, self.text),) if self.text and not is_recovering() else ()
 

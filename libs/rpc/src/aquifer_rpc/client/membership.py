@@ -1,4 +1,4 @@
-"""What a channel sends to its service about the caller's database, and learns about that database."""
+"""The headers that tie a channel's calls to the caller's metadata database, and what responses say about it."""
 
 from dataclasses import dataclass
 
@@ -10,7 +10,14 @@ from aquifer_rpc.client.witness import DatabaseWitness
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Membership:
-    """A channel's database witness and cluster identity. `connect` documents the fields."""
+    """A channel's database witness and cluster identity.
+
+    Attributes:
+        witness: Remembers the newest database position that this process has seen.
+        identity: The identity of the metadata database, which other services check.
+        is_source: Whether the channel leads to the process's own metadata service, from which the
+            process learns the position and the identity.
+    """
 
     witness: DatabaseWitness | None = None
     identity: ClusterIdentity | None = None
@@ -19,15 +26,15 @@ class Membership:
     def headers(self) -> tuple[tuple[str, str], ...]:
         """Returns the headers for a request.
 
-        The own metadata service gets a position, not the identity, to tell a rollback from a
-        rebuild.
+        The process's own metadata service gets the database position instead of the identity, so
+        that the service can tell a rollback from a rebuild.
         """
-        role = self.identity.role_headers if self.identity else ()
-        holder = self.witness if self.is_source else self.identity
-        return (*role, *holder.headers()) if holder else role
+        role_headers = self.identity.role_headers if self.identity else ()
+        header_source = self.witness if self.is_source else self.identity
+        return (*role_headers, *header_source.headers()) if header_source else role_headers
 
     async def observe(self, position: str, identity: str) -> None:
-        """Records the database position and identity in a response of the own metadata service."""
+        """Records the database position and identity that the process's own metadata service sent."""
         if self.identity is not None:
             self.identity.learn(identity)
         if self.witness is not None:
