@@ -16,7 +16,12 @@ _PASSABLE_AND_READABLE = stat.S_IXOTH | stat.S_IROTH
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnprivilegedUser:
-    """A user to switch to; `keep_file_access` if it cannot enter a parent folder of its files."""
+    """A user to switch to.
+
+    Attributes:
+        keep_file_access: The process must keep root's access to files, because its programs or a
+            folder above its data are closed to other users.
+    """
 
     uid: int
     gid: int
@@ -24,13 +29,15 @@ class UnprivilegedUser:
 
 
 def unprivileged_user(data_dir: Path, programs: Iterable[Path]) -> UnprivilegedUser | None:
-    """Choose the user that runs `programs` on `data_dir`; None if this process is not root.
+    """Chooses the user that runs `programs` on `data_dir`; None if this process is not root.
 
-    An existing data folder keeps its owner. Otherwise it is `nobody`, else any user known to the system that is not
-    root (the server looks its own name up).
+    If the data folder exists and does not belong to root, its owner is chosen. Otherwise the choice
+    is `nobody` or, failing that, any user but root. The system must know the user, because the
+    server looks up its own name.
 
     Raises:
-        InvalidConfigurationError: the system knows no user but root.
+        InvalidConfigurationError: the system knows no user but root, or does not know the folder's
+            owner.
     """
     if os.geteuid() != 0:
         return None
@@ -40,6 +47,7 @@ def unprivileged_user(data_dir: Path, programs: Iterable[Path]) -> UnprivilegedU
 
 
 def _owner_of(data_dir: Path) -> pwd.struct_passwd | None:
+    """Returns the folder's owner, or None if the folder is missing or belongs to root."""
     if not exists(data_dir) or data_dir.stat().st_uid == 0:
         return None
     try:
@@ -51,6 +59,7 @@ def _owner_of(data_dir: Path) -> pwd.struct_passwd | None:
 
 
 def _any_user() -> pwd.struct_passwd:
+    """Returns `nobody` if that user exists, or else the first user that is not root."""
     users = [entry for entry in pwd.getpwall() if entry.pw_uid != 0]
     if not users:
         raise InvalidConfigurationError(

@@ -1,4 +1,9 @@
-"""Answers the queries of `aquifer_admin.traces`."""
+"""Answers the trace queries of `aquifer_admin.traces` from the collector's `TraceStore`.
+
+A `KeptTrace` is a stored trace with what its spans name. Its *activity* is what it did with
+records, such as a produce or a segment copy. Its *extents* are the topics, partitions and inclusive
+offset ranges that its spans name, and its *objects* are the segments and WAL files that they name.
+"""
 
 import hmac
 from collections import Counter, defaultdict
@@ -20,17 +25,24 @@ _ROW_BYTES: Final = 256
 
 
 def query_handler(store: TraceStore, token_files: Sequence[Path]) -> grpc.GenericRpcHandler:
-    """The query service, for a `grpc.aio` server. If there are token files, a caller needs one of them."""
+    """Builds the query service, for a `grpc.aio` server.
+
+    If there are token files, each call must carry a proof (a digest) of one of them.
+    """
 
     def serve[Req, Res](
         query: Query[Req, Res], answer: Callable[[TraceStore, Req], Res]
     ) -> tuple[str, Any]:
+        """Returns the query's method name, and a handler that checks the proof and answers."""
+
         async def call(
             message: tuple[str, Req], context: grpc.aio.ServicerContext[Any, Any]
         ) -> Res:
             proof, request = message
-            known = (protocol.proof_of(file).encode() for file in token_files)
-            if token_files and not any(hmac.compare_digest(proof.encode(), own) for own in known):
+            valid_proofs = (protocol.proof_of(file).encode() for file in token_files)
+            if token_files and not any(
+                hmac.compare_digest(proof.encode(), valid) for valid in valid_proofs
+            ):
                 await context.abort(
                     grpc.StatusCode.UNAUTHENTICATED,
                     "the traces of a secured cluster need its viewer's or operator's token file",
@@ -50,6 +62,7 @@ def query_handler(store: TraceStore, token_files: Sequence[Path]) -> grpc.Generi
 
 
 def _recent(store: TraceStore, search: Search) -> list[values.TraceSummary]:
+    """Returns summaries of the newest traces that match the search, newest first."""
     matches = (
         kept
         for kept in store
@@ -62,10 +75,15 @@ def _recent(store: TraceStore, search: Search) -> list[values.TraceSummary]:
 
 
 def _detail(store: TraceStore, trace_id: str) -> list[values.TraceDetail]:
+    """Returns a list of one item, the trace's spans in tree order; empty if the trace is unknown.
+
+    Spans past `_MAX_DETAIL_BYTES` are left out, and counted in `omitted_spans`.
+    """
     if (kept := store.get(trace_id.lower())) is None:
         return []
     rows, size_bytes = [], 0
     for depth, span in kept.trace.walk():
+        # Estimates the row's size as JSON, whose escapes can be half as long again as `ascii`'s.
         size_bytes += _ROW_BYTES + len(ascii((span.name, span.error, span.attributes))) * 3 // 2
         if size_bytes > _MAX_DETAIL_BYTES:
             break
@@ -87,26 +105,38 @@ def _detail(store: TraceStore, trace_id: str) -> list[values.TraceDetail]:
 
 
 def _related(store: TraceStore, trace_id: str) -> list[values.RelatedTrace]:
-    if (own := store.get(trace_id.lower())) is None:
+    """Returns the traces that share offsets, an object or a span link with a trace, oldest first.
+
+    Returns an empty list if the trace is unknown.
+    """
+    if (queried := store.get(trace_id.lower())) is None:
         return []
-    extents: defaultdict[tuple[str, int | None], list[Extent]] = defaultdict(list)
-    for extent in own.extents:
-        extents[extent.records.topic, extent.records.partition].append(extent)
+    extents_by_partition: defaultdict[tuple[str, int | None], list[Extent]] = defaultdict(list)
+    for extent in queried.extents:
+        extents_by_partition[extent.records.topic, extent.records.partition].append(extent)
 
     def shared_with(other: KeptTrace) -> str:
+        """Describes one thing that the other trace shares with the queried one; empty if none."""
         for theirs in other.extents:
-            for ours in extents.get((theirs.records.topic, theirs.records.partition), ()):
+            for ours in extents_by_partition.get(
+                (theirs.records.topic, theirs.records.partition), ()
+            ):
                 if overlap := _overlap(ours, theirs):
                     return overlap
-        if objects := own.objects & other.objects:
+        if objects := queried.objects & other.objects:
             return min(objects)
         is_linked = (
-            own.linked_ids & other.trace.spans.keys() or other.linked_ids & own.trace.spans.keys()
+            queried.linked_ids & other.trace.spans.keys()
+            or other.linked_ids & queried.trace.spans.keys()
         )
         return "a span link" if is_linked else ""
 
-    shared = {kept: what for kept in store if kept is not own and (what := shared_with(kept))}
-    topic = next((extent.records.topic for extent in own.extents), None)
+    shared = {
+        kept: description
+        for kept in store
+        if kept is not queried and (description := shared_with(kept))
+    }
+    topic = next((extent.records.topic for extent in queried.extents), None)
     return [
         values.RelatedTrace(summary=_summary(kept, topic), shared=shared[kept])
         for kept in reversed(_newest_of_each_activity(shared, _MAX_RELATED))
@@ -114,6 +144,10 @@ def _related(store: TraceStore, trace_id: str) -> list[values.RelatedTrace]:
 
 
 def _overlap(one: Extent, other: Extent) -> str:
+    """Describes the offsets that two extents of one partition have in common; empty if none.
+
+    Extents with different topic ids, or with unknown offsets, have none in common.
+    """
     if one.topic_id and other.topic_id and one.topic_id != other.topic_id:
         return ""
     a, b = one.records, other.records
@@ -127,18 +161,22 @@ def _overlap(one: Extent, other: Extent) -> str:
 
 
 def _newest_of_each_activity(traces: Iterable[KeptTrace], limit: int) -> list[KeptTrace]:
-    """Returns up to `limit` traces, newest first, taking them from the activities in turn."""
-    newest = sorted(traces, key=lambda kept: -kept.start_ns)
-    seen: Counter[values.Activity] = Counter()
-    turns = {}
-    for kept in newest:
-        turns[kept] = seen[kept.activity]
-        seen[kept.activity] += 1
-    chosen = set(sorted(newest, key=turns.__getitem__)[:limit])
-    return [kept for kept in newest if kept in chosen]
+    """Returns up to `limit` traces, newest first, taking them from the activities in turn.
+
+    Every activity's newest trace is chosen before any activity's second newest, and so on.
+    """
+    newest_first = sorted(traces, key=lambda kept: -kept.start_ns)
+    count_by_activity: Counter[values.Activity] = Counter()
+    rank_in_activity = {}
+    for kept in newest_first:
+        rank_in_activity[kept] = count_by_activity[kept.activity]
+        count_by_activity[kept.activity] += 1
+    chosen = set(sorted(newest_first, key=rank_in_activity.__getitem__)[:limit])
+    return [kept for kept in newest_first if kept in chosen]
 
 
 def _summary(kept: KeptTrace, topic: str | None = None) -> values.TraceSummary:
+    """Summarizes a trace under the name of its earliest root span, listing `topic`'s records first."""
     spans = kept.trace.spans.values()
     # Spans that name each other as parents leave no root.
     first = next(iter(kept.trace.roots() or spans))
@@ -156,17 +194,26 @@ def _summary(kept: KeptTrace, topic: str | None = None) -> values.TraceSummary:
 
 
 def _records(kept: KeptTrace, topic: str | None) -> tuple[values.Records, ...]:
-    """Leaves out a bare topic or partition that another span describes better."""
+    """Returns up to `_MAX_RECORDS` of the record ranges that a trace names, those of `topic` first.
+
+    A topic without a partition, or a partition without offsets, is left out if another span
+    describes it more precisely.
+    """
     named = [extent.records for extent in kept.extents]
-    topics = {records.topic for records in named if records.partition is not None}
-    partitions = {
+    topics_with_partition = {records.topic for records in named if records.partition is not None}
+    partitions_with_offsets = {
         (records.topic, records.partition) for records in named if records.start_offset is not None
     }
-    best = [
+    most_precise = [
         records
         for records in named
-        if not (records.partition is None and records.topic in topics)
-        and not (records.start_offset is None and (records.topic, records.partition) in partitions)
+        if not (records.partition is None and records.topic in topics_with_partition)
+        and not (
+            records.start_offset is None
+            and (records.topic, records.partition) in partitions_with_offsets
+        )
     ]
-    best.sort(key=lambda e: (e.topic != topic, e.topic, e.partition or 0, e.start_offset or 0))
-    return tuple(best[:_MAX_RECORDS])
+    most_precise.sort(
+        key=lambda e: (e.topic != topic, e.topic, e.partition or 0, e.start_offset or 0)
+    )
+    return tuple(most_precise[:_MAX_RECORDS])

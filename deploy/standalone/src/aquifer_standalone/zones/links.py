@@ -59,9 +59,10 @@ class MeteredLink:
 
 
 class StoreLink(MeteredLink):
-    """Delays each S3 request, and counts those for WAL files by HTTP method and the PUTs of the journal's mirror.
+    """A proxy to the object store that delays each S3 request by `delay_s`.
 
-    Clear `flowing` to stall them.
+    It counts the requests for WAL files by HTTP method, and the PUTs of the journal's mirror. Clear
+    `flowing` to stall all requests.
     """
 
     def __init__(self, target_port: int, delay_s: float) -> None:
@@ -73,6 +74,7 @@ class StoreLink(MeteredLink):
         self.flowing.set()
 
     async def _observe(self, chunk: bytes) -> None:
+        """Counts a chunk before it is forwarded, and counts and delays the S3 request that it begins."""
         await super()._observe(chunk)
         # Requests are not pipelined, so each begins a chunk.
         if request := _OBJECT_REQUEST.match(chunk):

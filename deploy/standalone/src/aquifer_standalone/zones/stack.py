@@ -22,10 +22,12 @@ def zone_client(number: int) -> dict[str, str]:
 class ZonedStack(Stack):
     """A stack of `settings.brokers` zones, which added brokers join in turn.
 
-    The manager and the coordinators are in the first.
+    The manager and the coordinators are in the first zone. A `number` is the index of a process
+    among those of its kind, from 0.
 
-    A list of links has one entry per storage replica, coordinator or broker, or none if that
-    traffic is not metered.
+    A *link* is a loopback proxy in front of a port, which meters the traffic. Each list of links
+    has one entry per storage replica, coordinator or broker, or is empty if that traffic is not
+    metered.
     """
 
     def __init__(
@@ -42,6 +44,7 @@ class ZonedStack(Stack):
         super().__init__(settings)
 
     async def __aenter__(self) -> Self:
+        """Opens all links and then starts the processes, so that the links are closed last."""
         async with AsyncExitStack() as running:
             await running.enter_async_context(self._links)
             for links in (
@@ -60,13 +63,15 @@ class ZonedStack(Stack):
         await self._running.aclose()
 
     def traffic(self) -> Counter[str]:
-        """Totals so far.
+        """Returns the traffic so far, by kind.
 
-        In bytes: between `brokers`, of `clients` with brokers outside the first zone, and of all
-        brokers with the `coordinator`. In store requests: those for WAL files by method, and PUTs
-        of the journal's `mirror`.
+        These keys count bytes: `brokers` (between brokers), `clients` (between clients and the
+        brokers outside the first zone) and `coordinator` (between all brokers and the
+        coordinators). These count store requests: `mirror` (PUTs of the journal's mirror) and each
+        HTTP method (requests for WAL files).
         """
         zones = self.settings.brokers
+        # Broker `n` is in zone `n % zones`, which is 0 for the first zone.
         totals = Counter(
             brokers=sum(link.size_bytes for link in self.broker_links),
             clients=sum(link.size_bytes for n, link in enumerate(self.client_links) if n % zones),
@@ -76,6 +81,10 @@ class ZonedStack(Stack):
         return sum((link.wal_requests for link in self.store_links), totals)
 
     def _specs(self) -> list[ProcessSpec]:
+        """Reserves ports, creates the links, and returns the processes to run.
+
+        One storage replica for each zone replaces the base stack's single one.
+        """
         zones = range(self.settings.brokers)
         self._ports["storage"] += hold_ports(len(zones) - 1)
         self._ports["replication"] = []
@@ -83,11 +92,11 @@ class ZonedStack(Stack):
         if self._meter_brokers:
             self.coordinator_links = [MeteredLink(p.number) for p in self._ports["coordinator"]]
         for number in zones:
-            self._link_broker(number)
+            self._add_broker_port_and_links(number)
         others = [spec for spec in super()._specs() if spec.name != "storage"]
         return [*others, *map(self._storage_spec, zones)]
 
-    def _link_broker(self, number: int) -> None:
+    def _add_broker_port_and_links(self, number: int) -> None:
         self._ports["replication"] += hold_ports(1)
         if self._meter_brokers:
             self.broker_links.append(MeteredLink(self._ports["replication"][number].number))
@@ -95,7 +104,7 @@ class ZonedStack(Stack):
             self.client_links.append(MeteredLink(self._ports["broker"][number].number))
 
     async def _start_added_broker(self, number: int) -> None:
-        self._link_broker(number)
+        self._add_broker_port_and_links(number)
         for links in filter(None, (self.broker_links, self.client_links)):
             await self._links.enter_async_context(links[number])
         await super()._start_added_broker(number)
@@ -122,20 +131,27 @@ class ZonedStack(Stack):
 
     @property
     def _has_free_requests(self) -> bool:
-        """Its store stands for a cloud's."""
+        """False, because this stack's store stands in for a cloud store that bills requests."""
         return False
 
     def _broker_properties(self, number: int) -> dict[str, str]:
-        clients, brokers = self.address("broker", number), self.address("replication", number)
-        listeners = "PLAINTEXT://{},REPLICATION://{}".format
+        """Returns a broker's properties, with its zone as rack and a separate listener for replication.
+
+        A listener whose traffic is metered advertises the address of its link.
+        """
+        client_address, replication_address = (
+            self.address("broker", number),
+            self.address("replication", number),
+        )
+        format_listeners = "PLAINTEXT://{},REPLICATION://{}".format
         zone = number % self.settings.brokers
         return super()._broker_properties(number) | {
             "broker.rack": _zone(zone),
             "replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector",
-            "listeners": listeners(clients, brokers),
-            "advertised.listeners": listeners(
-                self.client_links[number].address if self.client_links else clients,
-                self.broker_links[number].address if self.broker_links else brokers,
+            "listeners": format_listeners(client_address, replication_address),
+            "advertised.listeners": format_listeners(
+                self.client_links[number].address if self.client_links else client_address,
+                self.broker_links[number].address if self.broker_links else replication_address,
             ),
             "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,REPLICATION:PLAINTEXT",
             "inter.broker.listener.name": "REPLICATION",

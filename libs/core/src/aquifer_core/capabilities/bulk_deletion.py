@@ -9,16 +9,16 @@ from aquifer_core.state import RemoteLogSegmentState
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeletionStep:
-    """The start or the end of a deletion.
+    """The start or the end of the deletion of some segments.
 
     Attributes:
         reason: It is recorded in each segment's history.
-        broker_id: None if each segment keeps its own.
+        broker_id: The broker id to record; None if each segment keeps its own.
         kafka_leader_epoch: The leader epoch in which Apache Kafka disabled the partition's tiering;
             None if the step is not fenced.
         leader_epoch: The epoch of the leader whose retention deletes the segments, which fences
-            older ones. A start is then recorded again for segments that have taken it, as another
-            attempt.
+            older leaders. If it is set, a start is recorded again, as another attempt, for segments
+            whose deletion has already started.
     """
 
     state: RemoteLogSegmentState

@@ -24,18 +24,24 @@ class RecordedLogStart:
     leader_epoch: int | None = None
 
     def within(self, lineage: Sequence[LeaderEpochEntry], log_end_offset: int) -> int:
-        """The offset below which this start deletes the records of a log.
+        """Returns the offset below which this log start deletes the records of a given log.
 
-        It stops at the first leader epoch that began after the start was recorded. If the recording epoch
-        is unknown, it is taken to precede the log's latest one.
+        That is `offset`, but at most the log's end, and at most the start of the first epoch in
+        `lineage` (the log's leader epochs) that is later than the recording epoch. If the recording
+        epoch is unknown, it is assumed to be the one before the log's latest.
         """
-        recorded_in = self.leader_epoch
-        if recorded_in is None:
-            recorded_in = max(lineage[-1].epoch - 1, 0) if lineage else 0
-        later = (entry.start_offset for entry in lineage if entry.epoch > recorded_in)
-        return min(self.offset, log_end_offset, *later)
+        recording_epoch = self.leader_epoch
+        if recording_epoch is None:
+            recording_epoch = max(lineage[-1].epoch - 1, 0) if lineage else 0
+        later_epoch_starts = (
+            entry.start_offset for entry in lineage if entry.epoch > recording_epoch
+        )
+        return min(self.offset, log_end_offset, *later_epoch_starts)
 
 
 def moves_log_start(current: int | None, offset: int, replaces: int | None) -> bool:
-    """Whether an update changes the recorded log start offset."""
+    """Whether an update to `offset` changes the recorded log start offset, `current`.
+
+    An update may always raise the log start, but may lower it only if it still equals `replaces`.
+    """
     return current is None or offset > current or (offset < current and current == replaces)

@@ -16,7 +16,7 @@ class SegmentListings(Protocol):
     def list_remote_log_segments_from(
         self, topic_id_partition: TopicIdPartition, start_offset: int
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
-        """See `RemoteLogMetadataManager.list_remote_log_segments_from`."""
+        """Lists the segments that start at or after an offset, as `RemoteLogMetadataManager` does."""
         ...
 
 

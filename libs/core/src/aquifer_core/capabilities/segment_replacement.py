@@ -40,7 +40,7 @@ class SegmentReplacement(Protocol):
     Beginning and committing are idempotent, and change nothing if they raise one of these:
 
     * `StaleLeaderEpochError`: a higher leader epoch has been seen.
-    * `PreconditionError`: there is an obstacle.
+    * `PreconditionError`: there is an obstacle, as `replacement_obstacle` reports.
     * `ConcurrentUpdateError`: the inputs have changed, or another replacement has begun since.
     * `InvalidRequestError`: the output does not match its inputs.
     """
@@ -59,6 +59,7 @@ class SegmentReplacement(Protocol):
         """Finishes the output, which has its custom metadata by now, and starts the deletion of the inputs.
 
         Args:
-            keep_inputs_ms: retention leaves their objects for this long, for readers that have looked them up.
+            keep_inputs_ms: retention leaves the inputs' objects for this long, for readers that
+                have already looked the inputs up.
         """
         ...

@@ -47,7 +47,7 @@ class SegmentRuns(Protocol):
     async def segment_run(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int, max_bytes: int
     ) -> SegmentRun:
-        """See `RemoteLogMetadataManager.segment_run`."""
+        """Returns the run that starts at an offset, as `RemoteLogMetadataManager.segment_run` does."""
         ...
 
 
@@ -60,18 +60,23 @@ def bytes_left(segment: RemoteLogSegmentMetadata, offset: int) -> int:
 def trimmed_run(
     chain: Sequence[tuple[int, int, RemoteLogSegmentMetadata]], offset: int, max_bytes: int
 ) -> Iterator[RemoteLogSegmentMetadata]:
-    """The contiguous prefix of a chain, within the size limit.
+    """Yields the leading segments of `chain` that form a run from `offset`.
+
+    The run ends at a gap in the offsets, after `MAX_RUN_SEGMENTS`, or once it has `max_bytes`.
 
     Args:
-        chain: first and last offset in the epoch, and the segment; by first offset, from the one
-            that holds `offset` on.
+        chain: each segment's first and last offset in the leader epoch, and the segment. It is
+            ordered by first offset, and begins with the segment that holds `offset`.
         offset: the first offset to read.
-        max_bytes: see `RemoteLogMetadataManager.segment_run`.
+        max_bytes: approximate size limit, counted from `offset`. It never excludes the first
+            segment.
     """
-    found_bytes, reached = 0, offset - 1
+    found_bytes, last_covered_offset = 0, offset - 1
     for first, last, segment in chain[:MAX_RUN_SEGMENTS]:
-        if first > reached + 1 or (reached >= offset and found_bytes >= max_bytes):
+        if first > last_covered_offset + 1 or (
+            last_covered_offset >= offset and found_bytes >= max_bytes
+        ):
             return
         yield segment
         found_bytes += bytes_left(segment, max(offset, segment.start_offset))
-        reached = last
+        last_covered_offset = last

@@ -192,9 +192,9 @@ class AccessStore(QuotaStore, Protocol):
     """The brokers' operations of AccessControlService, whose contract lists the errors."""
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
-        """Returns the state, or None if the cached one is current.
+        """Returns all ACLs and credentials, or None if the caller's cached state is current.
 
-        A `seen_version` above the database's suspends the state.
+        A `seen_version` above the database's marks the stored state as `suspended`.
         """
 
     async def alter(self, change: AccessChange) -> None:
