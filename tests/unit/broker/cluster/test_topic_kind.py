@@ -43,6 +43,7 @@ def test_few_modules_ask_whether_a_topic_is_coordinated():
         str(path.relative_to(root))
         for path in root.rglob("*.py")
         if path.parent != root / "diskless" / "coordinated"
+        and path != root / "hosting" / "tail_host.py"  # Like that folder, it never sees a replica.
         and ASKS_FOR_THE_KIND.search(path.read_text())
     ]
     assert "cluster/topic_kind.py" in asking

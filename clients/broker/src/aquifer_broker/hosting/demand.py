@@ -5,14 +5,11 @@ A *tail* is the in-memory log of a partition that has no replicas on disk.
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 
-from aquifer_core.config.linked import is_being_copied
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import TopicIdPartition
 
-from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.hosting.backlog import Backlog
-from aquifer_broker.hosting.partition import Partition
+from aquifer_broker.hosting.partition import LogKind, Partition
 from aquifer_broker.log.presence import LIVE
 
 CatchUp = Callable[[Collection[TopicIdPartition]], Awaitable[Collection[TopicIdPartition]]]
@@ -74,11 +71,11 @@ class Demand:
         linked: set[TopicIdPartition] = set()
         for name, numbers in topics:
             topic = self._view.topic(name)
-            if topic is None or kind_of(topic.configs).is_replicated:
+            if topic is None or (kind := LogKind.of_topic(topic.configs)) is LogKind.REPLICA:
                 continue
             partitions = [topic.id_of(number) for number in set(numbers) if topic.partition(number)]
-            (linked if is_being_copied(topic.configs) else followed).update(partitions)
-            if is_coordinated(topic.configs):
+            (linked if kind is LogKind.LINKED else followed).update(partitions)
+            if kind is not LogKind.READ_ONLY:  # A read replica's follower opens its own tails.
                 for partition in partitions:
                     self._keep_or_open(partition)
         behind = list(await self._catch_up_followed(followed)) if followed else []

@@ -2,12 +2,15 @@
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import ClassVar
 
+from aquifer_core.cluster_metadata.read_replica import is_replica_topic
 from aquifer_core.cluster_metadata.topology import IsrChange, PartitionInfo, PartitionResult
+from aquifer_core.config.linked import is_being_copied
+from aquifer_core.config.topic import is_coordinated
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.hosting.selector import RackConsumer
@@ -25,6 +28,13 @@ class LogKind(Enum):
     COORDINATED = auto()
     LINKED = auto()
     READ_ONLY = auto()
+
+    @staticmethod
+    def of_topic(configs: Mapping[str, str]) -> LogKind:
+        """Returns the kind for a topic's stored configs, which a log's config follows with a delay."""
+        if is_coordinated(configs):
+            return LogKind.LINKED if is_being_copied(configs) else LogKind.COORDINATED
+        return LogKind.READ_ONLY if is_replica_topic(configs) else LogKind.REPLICA
 
     @staticmethod
     def required_by(config: LogConfig) -> LogKind:

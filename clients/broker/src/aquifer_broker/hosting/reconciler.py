@@ -11,7 +11,6 @@ from aquifer_core.cluster_metadata.read_replica import is_replica_topic
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
 from aquifer_core.concurrency.fan_out import gather_all
 from aquifer_core.config.linked import is_being_copied
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -256,9 +255,7 @@ class Reconciler:
     def _has_changed_kind(self, partition: TopicIdPartition, config: LogConfig) -> bool:
         """Whether the topic was converted or promoted since `config` was made."""
         configs = self._assignments.configs_of(partition)
-        was_converted = config.is_coordinated != is_coordinated(configs)
-        was_promoted = config.is_linked != is_being_copied(configs)
-        return was_converted or was_promoted
+        return LogKind.of_topic(configs) is not LogKind.required_by(config)
 
     def _held_kind(self, partition: TopicIdPartition, presence: Presence) -> LogKind | None:
         if partition in self._partitions.awaited:

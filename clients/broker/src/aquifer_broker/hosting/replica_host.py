@@ -7,7 +7,6 @@ import structlog
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.config.conversion import is_sealed
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ids import TopicIdPartition
 
@@ -15,7 +14,7 @@ from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.hosting.assignments import Assignments
 from aquifer_broker.hosting.awaited_logs import AwaitedLog
 from aquifer_broker.hosting.hosted_partitions import HostedPartitions
-from aquifer_broker.hosting.partition import Partition, PartitionContext, Role
+from aquifer_broker.hosting.partition import LogKind, Partition, PartitionContext, Role
 from aquifer_broker.hosting.replica import Replica
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
@@ -114,7 +113,7 @@ class ReplicaHost:
         configs = self._assignments.configs_of(hosted.topic_id_partition)
         hosted.is_sealed = is_sealed(configs)
         # A replica of a coordinated topic is left over from the topic's conversion.
-        if is_coordinated(configs) or not self._assignments.may_act(info):
+        if LogKind.of_topic(configs) is not LogKind.REPLICA or not self._assignments.may_act(info):
             hosted.stop()
         elif not (
             self._assignments.is_recovering(info)
