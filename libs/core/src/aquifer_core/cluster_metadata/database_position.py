@@ -33,7 +33,7 @@ class DatabasePosition:
         number: Increases along a history; normally PostgreSQL's clock in microseconds.
         writer: The process that committed it, as 16 hex digits. A database that went back may reach
             the number again, but not through this writer.
-        cluster: See `cluster_digest`.
+        cluster: The hash of the cluster id that `cluster_digest` returns.
     """
 
     number: int

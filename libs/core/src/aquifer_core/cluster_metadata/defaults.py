@@ -19,7 +19,7 @@ DELETING_KEYS: Final = (
     "retention.bytes",
     "retention.ms",
 )
-_OF_COMPACTION: Final = ("delete.retention.ms", "min.compaction.lag.ms")
+_COMPACTION_KEYS: Final = ("delete.retention.ms", "min.compaction.lag.ms")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +47,12 @@ def default_text(value: int | Iterable[str] | None) -> str:
 
 
 def relies_on(key: str, configs: Mapping[str, str], defaults: Iterable[ClusterDefault]) -> bool:
-    """Whether a default decides what a topic with these configs deletes."""
+    """Whether the cluster's default of `key` decides what a topic with these configs deletes.
+
+    It does if the topic does not set the key, and the key has an effect on the topic. A `remote.`
+    key needs tiering, a compaction key needs the cleanup policy `compact`, and a retention key
+    needs the policy `delete`.
+    """
     if key in configs:
         return False
     if key == "cleanup.policy":
@@ -57,9 +62,8 @@ def relies_on(key: str, configs: Mapping[str, str], defaults: Iterable[ClusterDe
         and configs.get("remote.storage.enable", "").strip().lower() != "true"
     ):
         return False
-    policy = next(
+    default_policy = next(
         (default.value for default in defaults if default.key == "cleanup.policy"), "delete"
     )
-    return ("compact" if key in _OF_COMPACTION else "delete") in configs.get(
-        "cleanup.policy", policy
-    )
+    needed_policy = "compact" if key in _COMPACTION_KEYS else "delete"
+    return needed_policy in configs.get("cleanup.policy", default_policy)

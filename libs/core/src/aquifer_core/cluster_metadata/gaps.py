@@ -31,7 +31,10 @@ def offsets_text(offsets: range) -> str:
 
 
 def merged(ranges: Iterable[range]) -> list[range]:
-    """The same offsets in the fewest ranges, in order. Takes linear time if the ranges are in order."""
+    """Returns the same offsets in the fewest ranges, in order and without empty ranges.
+
+    Takes linear time if the ranges are in order.
+    """
     result: list[range] = []
     for offsets in sorted(filter(None, ranges), key=attrgetter("start")):
         if not result or offsets.start > result[-1].stop:
@@ -42,15 +45,16 @@ def merged(ranges: Iterable[range]) -> list[range]:
 
 
 def without(wanted: Iterable[range], held: Iterable[range]) -> list[range]:
-    """The wanted offsets that are not held."""
-    missing, remaining = [], deque(merged(held))
+    """Returns the offsets that are in `wanted` but not in `held`, as non-empty ranges in order."""
+    missing, held_ranges = [], deque(merged(held))
     for offsets in merged(wanted):
         start = offsets.start
-        while remaining and remaining[0].start < offsets.stop:
-            missing.append(range(start, remaining[0].start))
-            start = max(start, remaining[0].stop)
+        while held_ranges and held_ranges[0].start < offsets.stop:
+            missing.append(range(start, held_ranges[0].start))
+            start = max(start, held_ranges[0].stop)
             if start > offsets.stop:
+                # This held range may also cover part of the next wanted range, so it stays queued.
                 break
-            remaining.popleft()
+            held_ranges.popleft()
         missing.append(range(start, offsets.stop))
     return list(filter(None, missing))

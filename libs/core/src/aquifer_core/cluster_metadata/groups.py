@@ -35,7 +35,9 @@ class StoredGroup(NamedTuple):
     def is_in_use(self) -> bool:
         """Whether the group has members, or is a share group.
 
-        Only a document with members is large enough to be packed.
+        A classic group's fields are nested under `classic`. Fields that are compressed under
+        `packed` count as having members, because only a document with members is large enough to be
+        compressed.
         """
         group = json.loads(self.document or "{}")
         parts = (group, group.get("classic", {}))
@@ -111,7 +113,8 @@ class GroupStateStore(Protocol):
     async def write_share(
         self, group_id: str, state: ShareState, token: int, sequence: int, *, is_first: bool = False
     ) -> None:
-        """Stores share state, unless the claim has ended or a higher sequence is stored.
+        """Stores share state, unless the claim of `token` has ended or a higher `sequence` is stored.
 
-        `is_first` marks the first write under a claim, whose response waits until no rebuild would undo it.
+        `is_first` marks the first write under a claim. Its response waits until no rebuild of the
+        database would undo the write.
         """

@@ -1,8 +1,9 @@
-"""The object with which a leader hands the sealed logs of a converted topic over to the journal.
+"""The object with which a leader hands the logs of a converted topic over to the journal.
 
-It is stored before the leader's final report, and so before any replica is deleted or the journal
-acknowledges a record. It does not prove that the conversion ended, but all that it says is true
-either way.
+A conversion turns a topic into a coordinated one, and ends by *sealing* its logs against writes.
+The hand-over is stored before the leader's final report, and so before any replica is deleted or
+the journal acknowledges a record. It does not prove that the conversion ended, but all that it says
+is true either way.
 """
 
 import gzip
@@ -82,11 +83,13 @@ class HandOver:
 
 
 def latest_logs(hand_overs: Iterable[HandOver]) -> dict[TopicIdPartition, SealedLog]:
-    """Returns each partition's log from the last attempt at a conversion.
+    """Returns each partition's sealed log from the last attempt at a conversion.
 
-    Within one version, a log's bounds only rise.
+    That is the log with the highest metadata version. Within one version a log's bounds only rise,
+    so the log that sorts highest is the latest.
     """
     logs = [(hand_over, log) for hand_over in hand_overs for log in hand_over.logs]
+    # A partition's latest log sorts last, and so replaces its earlier ones in the dictionary.
     logs.sort(key=lambda pair: (pair[0].version, pair[1]))
     return {
         TopicIdPartition(hand_over.topic_id, hand_over.topic, log.partition): log

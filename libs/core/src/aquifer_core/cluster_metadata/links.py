@@ -1,4 +1,9 @@
-"""What the parts of a link agree on. docs/internals/links.md explains how they work together."""
+"""The constants and rules that the command, the manager and the services share for links.
+
+A link copies topics, group offsets, ACLs and quotas from another cluster, its *source*. Its *fence*
+is an ACL that denies writes at the source. docs/internals/links.md explains how the parts work
+together.
+"""
 
 import re
 import zlib
@@ -67,7 +72,7 @@ OTHER_WAY: Final = (
 )
 
 _NO_LIMIT: Final = str(2**63 - 1)
-_NAMED: Final = 5
+_MAX_LISTED_NAMES: Final = 5
 _BRACKETED: Final = re.compile(r"\{[^{}]*\}|\[[^\[\]]*\]")
 
 
@@ -106,11 +111,14 @@ class LinkPatterns:
 
     def __init__(self, topics: str, excluded: str = "", groups: str = "") -> None:
         self._topics = _compiled("--topics", topics)
-        starts = (part.start for part in alternatives(topics))
-        self._reserved = tuple(start for start in starts if start.startswith(RESERVED_PREFIX))
+        literal_prefixes = (alternative.start for alternative in alternatives(topics))
+        self._reserved_prefixes = tuple(
+            prefix for prefix in literal_prefixes if prefix.startswith(RESERVED_PREFIX)
+        )
         self._excluded = _compiled("--exclude", excluded) if excluded else None
         self._groups = _compiled("--groups", groups) if groups else None
         for option, pattern in (("--topics", topics), ("--exclude", excluded)):
+            # Commas are legitimate in brackets, as in `{1,3}`.
             if re.search(r"[,\s]", _BRACKETED.sub("", pattern)):
                 raise InvalidRequestError(
                     f"{option} has a comma or a space, which no topic name has; separate names "
@@ -122,11 +130,15 @@ class LinkPatterns:
         return self._matches(name) and not self.passes_over(name)
 
     def passes_over(self, name: str) -> bool:
-        """Whether a matching topic is left out because it begins with `__`, and no alternative of the pattern does."""
+        """Whether a topic matches the pattern, but is left out for its reserved prefix `__`.
+
+        Such a topic is copied only if an alternative of the pattern begins with plain text that
+        starts with `__`, and the topic's name begins with that text.
+        """
         return (
             name.startswith(RESERVED_PREFIX)
             and self._matches(name)
-            and not name.startswith(self._reserved)
+            and not name.startswith(self._reserved_prefixes)
         )
 
     def _matches(self, name: str) -> bool:
@@ -142,9 +154,13 @@ class LinkPatterns:
 
 
 def _compiled(option: str, pattern: str) -> Any:
+    """Compiles a pattern with RE2, or raises an `InvalidRequestError` if it is invalid or too large.
+
+    `option` is the command-line option that gave the pattern, for the error message.
+    """
     LINK_PATTERN.check(len(pattern))
     too_large = InvalidRequestError(f"{option} has too many repetitions; use * or + for some")
-    # RE2 expands these before it applies its memory limit.
+    # RE2 expands counted repetitions and Unicode classes before it applies its memory limit.
     if sum(map(pattern.count, ("{", r"\p", r"\P"))) > REGEX_EXPANSIONS.most:
         raise too_large
     try:
@@ -159,15 +175,16 @@ def _compiled(option: str, pattern: str) -> Any:
         raise InvalidRequestError(
             f"{option} is not a regular expression ({shortened(str(error), 100)}); {remedy}"
         ) from None
+    # The limit grows with the pattern's length, so that a long list of plain names passes.
     if compiled.programsize > REGEX_PROGRAM.most + 2 * len(pattern):
         raise too_large
     return compiled
 
 
 def login_purpose(name: str, addresses: Iterable[tuple[str, int]]) -> str:
-    """The purpose for which a link's login is sealed.
+    """Returns the text to which the encryption of a link's login is bound.
 
-    It names the brokers, so that the login cannot be sent to others.
+    The text names the source's brokers, so that the login cannot be sent to other brokers.
     """
     return " ".join(["link", name, *sorted(f"{host}:{port}" for host, port in addresses)])
 
@@ -201,9 +218,9 @@ def copy_again_remedy(topic: str) -> str:
 
 
 def part_of(acl: Acl, parts: int) -> int:
-    """The number of the request that carries an ACL, if all of them take this many.
+    """Returns the index of the request that carries an ACL, when ACLs are split over `parts` requests.
 
-    A principal's ACLs change together.
+    The index depends only on the principal, so that a principal's ACLs change together.
     """
     return zlib.crc32(acl.principal.encode()) % max(1, parts)
 
@@ -237,23 +254,23 @@ def topic_of(acl: Acl) -> str | None:
 
 def named(what: str, names: Collection[str]) -> list[str]:
     """Returns a note that lists the first few names, or none if there are no names."""
-    shown = ", ".join(shortened(name, 100) for name in sorted(names)[:_NAMED])
-    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
+    shown = ", ".join(shortened(name, 100) for name in sorted(names)[:_MAX_LISTED_NAMES])
+    more = f" and {len(names) - _MAX_LISTED_NAMES} more" if len(names) > _MAX_LISTED_NAMES else ""
     return [f"{what}: {shown}{more}"] if names else []
 
 
 def equivalent_configs(values: Mapping[str, str]) -> dict[str, str]:
-    """Returns the values that mean here what a source topic's effective configs mean there, for
-    those that differ.
+    """Returns the overrides that give a topic here the same behaviour as at the source.
 
-    Before Kafka 4.0, one limit covers past and future timestamps unless theirs are set. Kafka takes
-    any negative size for no limit.
+    `values` are the source topic's effective configs. Two cases need an override. Before Kafka 4.0,
+    one limit covers both past and future timestamps, unless their own limits are set. And Kafka
+    takes any negative `retention.bytes` for no limit, which is -1 here.
     """
-    found = {}
-    if (both := values.get("message.timestamp.difference.max.ms")) is not None:
+    overrides = {}
+    if (combined_limit := values.get("message.timestamp.difference.max.ms")) is not None:
         for key in ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"):
             if values.get(key, _NO_LIMIT) == _NO_LIMIT:
-                found[key] = both
+                overrides[key] = combined_limit
     if values.get("retention.bytes", "").startswith("-"):
-        found["retention.bytes"] = "-1"
-    return found
+        overrides["retention.bytes"] = "-1"
+    return overrides

@@ -24,7 +24,7 @@ class QuotaKey(NamedTuple):
     client_id: str | None
 
     def validate(self, bytes_per_s: float | None) -> None:
-        """Raises `InvalidRequestError` unless the quota can be set to the value, or removed for None."""
+        """Raises `InvalidRequestError` unless the key and the rate are valid. None removes the quota."""
         if self.quota_type not in QUOTA_TYPES:
             raise InvalidRequestError(
                 f"quota type {self.quota_type[:100]!r} is not supported; use {' or '.join(QUOTA_TYPES)}"
@@ -57,7 +57,10 @@ class QuotaStore(Protocol):
     """The quota operations of AccessControlService, whose contract lists the errors."""
 
     async def sync_quotas(self, cached_version: int | None) -> QuotaState | None:
-        """The stored quotas, even if they are older than the cached ones; None if those are current."""
+        """Returns the stored quotas, or None if they have `cached_version`.
+
+        They are returned even if they are older than the cached ones.
+        """
 
     async def alter_quotas(self, changes: QuotaChanges) -> None:
         """Applies all changes or none. Idempotent."""

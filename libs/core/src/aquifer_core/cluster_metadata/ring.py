@@ -1,4 +1,9 @@
-"""The ring of brokers from which new partitions get their replicas."""
+"""The ring of brokers from which new partitions get their replicas.
+
+The ring is a circular order of the brokers that alternates between racks. Consecutive partitions
+get consecutive positions in it as their leaders. `round_` counts the completed passes over the
+ring, and `factor` is the replication factor.
+"""
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Sequence
@@ -11,45 +16,47 @@ def rack_alternated(brokers: Iterable[BrokerInfo]) -> list[BrokerInfo]:
     racks: dict[str, deque[BrokerInfo]] = defaultdict(deque)
     for broker in sorted(brokers, key=lambda broker: broker.broker_id):
         racks[broker.rack].append(broker)
-    waiting = deque(racks[rack] for rack in sorted(racks))
+    racks_with_brokers_left = deque(racks[rack] for rack in sorted(racks))
     ring = []
-    while waiting:
-        rack = waiting.popleft()
+    while racks_with_brokers_left:
+        rack = racks_with_brokers_left.popleft()
         ring.append(rack.popleft())
         if rack:
-            waiting.append(rack)
+            racks_with_brokers_left.append(rack)
     return ring
 
 
 def shifted_replicas(
     ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int
 ) -> tuple[int, ...]:
-    """Chooses the broker at position `leader` as leader, and followers that lie further on with
-    each pass (`round_`) over the ring.
+    """Returns a partition's broker ids, beginning with the broker at ring position `leader`.
 
+    The search for followers starts one position further on with each pass (`round_`) over the ring.
     Each follower goes to a rack that has the fewest of the partition's replicas.
     """
     size = len(ring)
+    # All brokers but the leader, in ring order after the leader, rotated by `round_`.
     candidates = [
         ring[(leader + 1 + (round_ + step) % (size - 1)) % size] for step in range(size - 1)
     ]
     chosen = [ring[leader % size]]
-    per_rack = Counter([chosen[0].rack])
+    replicas_per_rack = Counter([chosen[0].rack])
     while len(chosen) < factor:
-        follower = min(candidates, key=lambda broker: per_rack[broker.rack])
+        follower = min(candidates, key=lambda broker: replicas_per_rack[broker.rack])
         candidates.remove(follower)
         chosen.append(follower)
-        per_rack[follower.rack] += 1
+        replicas_per_rack[follower.rack] += 1
     return tuple(broker.broker_id for broker in chosen)
 
 
 def fixed_replicas(
     ring: Sequence[BrokerInfo], leader: int, round_: int, factor: int
 ) -> tuple[int, ...]:
-    """Chooses the same replicas in every pass.
+    """Returns a partition's broker ids, with the same followers for a leader in every pass.
 
-    Only the followers' order varies, so that they share the partitions of a failed leader.
+    Only the followers' order rotates with `round_`, so that they share the partitions of a failed
+    leader.
     """
-    first, *followers = shifted_replicas(ring, leader, 0, factor)
+    leader_id, *followers = shifted_replicas(ring, leader, 0, factor)
     shift = round_ % max(1, len(followers))
-    return (first, *followers[shift:], *followers[:shift])
+    return (leader_id, *followers[shift:], *followers[:shift])

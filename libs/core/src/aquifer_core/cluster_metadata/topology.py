@@ -96,7 +96,7 @@ class BrokerInfo:
 
     @property
     def differences(self) -> list[str]:
-        """What it lacks of the established brokers' listeners, addresses and logins."""
+        """Clauses that say which of the established brokers' listeners, addresses and logins it lacks."""
         return self.feature_values(DIFFERS)
 
     @property
@@ -114,7 +114,7 @@ class BrokerInfo:
         return [name.removeprefix(prefix) for name in self.features if name.startswith(prefix)]
 
     def with_feature_values(self, prefix: str, values: Iterable[str] = ()) -> Self:
-        """Returns the broker with other `feature_values`."""
+        """Returns a copy in which `prefix + value`, for each value, replaces the features with the prefix."""
         kept = (name for name in self.features if not name.startswith(prefix))
         return replace(self, features=(*kept, *(prefix + value for value in sorted(values))))
 
@@ -238,11 +238,12 @@ class TopicInfo:
         return TopicIdPartition(self.topic_id, self.name, number)
 
     def with_partitions(self, changed: Iterable[PartitionInfo]) -> Self:
-        """The topic with new states of some of its partitions, which are added if it lacks them."""
+        """Returns a copy in which the changed partitions replace those of the same number, or are added."""
         partitions = list(self.partitions)
         for info in changed:
             index = bisect_left(partitions, info.partition, key=attrgetter("partition"))
             is_known = index < len(partitions) and partitions[index].partition == info.partition
+            # The slice has one item to replace if the partition is known, and is otherwise empty.
             partitions[index : index + is_known] = [info]
         return replace(self, partitions=tuple(partitions))
 
@@ -473,7 +474,7 @@ class TopicPartition:
 
 
 def topic_name_problem(name: str) -> str:
-    """Says why Kafka refuses a topic name, as a predicate; empty if it is legal."""
+    """Returns why Kafka refuses a topic name, as words to follow "the name"; empty if it is legal."""
     if not name:
         return "is empty"
     if name in (".", ".."):

@@ -88,6 +88,7 @@ class Transaction:
         """The producer epoch in the batches of an unfinished or recovered transaction."""
         if self.phase is TransactionPhase.ONGOING:
             return self.producer.epoch
+        # If the end of the transaction bumped the epoch, its markers are one ahead of its batches.
         return self.marker_producer.epoch - (self.marker_producer != self.previous_producer)
 
     @property
@@ -97,9 +98,9 @@ class Transaction:
 
     @property
     def recovered_decision(self) -> Decision | None:
-        """The outcome of a transaction that a rebuild restored from the manifest, or None.
+        """The outcome of a transaction that a rebuild restored from the cluster manifest, or None.
 
-        Only such a one is complete and has partitions.
+        Only a restored transaction is in a complete phase and still lists its partitions.
         """
         if self.phase not in COMPLETED.values() or not self.partitions:
             return None
@@ -125,8 +126,10 @@ class Decision:
     committed: bool
 
     def decides(self, producer_epoch: int, last_coordinator_epoch: int) -> bool:
-        """Whether this is the outcome of the producer's open transaction in a log, given that log's
-        state of the producer.
+        """Whether this decision is the outcome of the transaction that its producer has open in a log.
+
+        The arguments are that log's state of the producer: its epoch, and the coordinator epoch of
+        its last marker.
         """
         return (
             producer_epoch == self.producer_epoch
@@ -161,9 +164,9 @@ class TransactionLog(Protocol):
         """Reads an id without taking it over."""
 
     async def put(self, transaction: Transaction) -> Stored:
-        """Replaces the state of the same version.
+        """Stores the transaction, if the stored state still has `transaction.version`.
 
-        A prepared state publishes or discards the pending offsets atomically.
+        Storing a prepared state publishes or discards the pending offsets atomically.
         """
 
     def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:

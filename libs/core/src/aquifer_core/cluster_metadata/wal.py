@@ -48,7 +48,7 @@ class WalFileId(NamedTuple):
     def repeat(self) -> WalFileId:
         """The second name of a file, under which a broker repeats a stalled upload.
 
-        Both have the same batches at the same positions.
+        The files under both names have the same batches at the same positions.
         """
         return self._replace(sequence=self.sequence | _REPEAT_BIT)
 
@@ -64,9 +64,10 @@ class WalFileId(NamedTuple):
 
     @classmethod
     def parse(cls, name: str) -> WalFileId:
-        """The inverse of `str`; raises `InvalidRequestError`."""
+        """Parses a name that `str` has formatted, or raises `InvalidRequestError`."""
         if match := _FILE_NAME.fullmatch(name):
             file = cls(*map(int, match.groups()))
+            # The name must be canonical (no leading zeros), and each field must fit 63 bits.
             if str(file) == name and max(file) < 2**63:
                 return file
         raise InvalidRequestError(
@@ -97,14 +98,15 @@ class WalReport:
 
 
 def validated_floor(report: WalReport, *, floor: int, leader_epoch: int) -> int:
-    """Returns the highest WAL epoch whose unlisted files a report releases, or -1 if it is not from the current leader.
+    """Returns the highest WAL epoch in which a report releases the files that it does not list.
 
-    This is rule W5 in docs/internals/wal.md.
+    Returns -1, which releases nothing, if the report is not from the current leader. This is rule
+    W5 in docs/internals/wal.md.
 
     Args:
         report: Comes from a broker that believes it is the leader.
         floor: The cluster's floor: the newest WAL epoch whose files can get no more commits.
-        leader_epoch: The partition's epoch, read together with `floor` or after it.
+        leader_epoch: The partition's leader epoch, read together with `floor` or after it.
     """
     return min(floor, report.floor) if report.leader_epoch >= leader_epoch else -1
 
